@@ -251,7 +251,7 @@ class Drafting:
         """Give a thawed record its payload and what follows from that; return the names of the outputs in it."""
         codec = task_type.codec
         if not isinstance(codec, FunctionCodec):
-            record.payload_text, facts = codec.write(task)
+            record.payload_text, facts = codec.write(task, task_type.note_lost_zone)
             if facts:
                 record.payload_facts = facts_text(facts)
             if task_type.limit_by is not None:
@@ -262,7 +262,7 @@ class Drafting:
         record.call_form, task.is_used = task.form, True
         record.runs_once = not task_type.rerun_interrupted
         if not has_outputs(task.arguments):
-            record.payload_text, facts = codec.write(task.arguments)
+            record.payload_text, facts = codec.write(task.arguments, task_type.note_lost_zone)
             record.payload_facts = facts_text(facts)
             if task_type.limit_by is not None:
                 record.limit_key = task_type.limit_key(

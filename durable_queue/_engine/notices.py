@@ -188,6 +188,61 @@ def retry_delay_is_no_duration(found: type) -> Notice:
     )
 
 
+def retry_delay_has_raised(error: type) -> Notice:
+    """For a `retry_delay` that gives no answer."""
+    return Notice(
+        "retry_delay raised",
+        f"retry_delay of {{}} raised {error.__name__}, so the usual wait applies; "
+        "let it return None for an error that it does not know",
+    )
+
+
+def keeps_stored_retries(stored: int, declared: int) -> Notice:
+    """For a task that was run again, and has had fewer attempts than its type would give a new one."""
+    return Notice(
+        "stored retries",
+        f"a task of {{}} has failed for good, because it keeps the retries that were stored with it ({stored - 1}), "
+        f"although {declared - 1} are declared now; to give it more, call retry(task_id, retry_policy=...)",
+    )
+
+
+def dependent_waits_for_retry(part_id: str, part_type: str) -> Notice:
+    """For a dependent with the policy `RUN`, while a part of the failed work has a long wait for its retry."""
+    return Notice(
+        "dependent waits",
+        f"a task of {{}} does not start yet although its dependency has ended, because task {part_id!r} of type "
+        f"{part_type!r} belongs to that work and waits for a retry; to go on sooner, cancel that task, "
+        "or give its type fewer or shorter retries",
+    )
+
+
+def schedule_waits_for_retry(schedule: str, run_id: str) -> Notice:
+    """For a schedule whose earlier run has a long wait for its retry."""
+    return Notice(
+        "schedule waits",
+        f"{{}} has max_concurrent=1, so the schedule {schedule!r} starts no run while its earlier run {run_id!r} "
+        "waits for a retry; to keep to the schedule, cancel that task, or give the runs fewer or shorter retries",
+    )
+
+
+KEY_IS_CANCELLED = Notice(
+    "cancelled key",
+    "a call of {} will not run, because its key belongs to a task that this queue has cancelled; if it should run, "
+    "delete that task first, or use deduplication_key=, which a cancel frees",
+)
+
+CLOCK_STANDS_STILL = Notice(
+    "fake clock",
+    "a wait does not end, because a task of {} waits for a later time and the fake clock stands still; the wait's "
+    "timeout follows that clock too. Call durable_queue.testing.advance(queue, clock, seconds) before you wait",
+)
+
+ZONE_IS_LOST = Notice(
+    "time zone",
+    "a datetime in the arguments or the result of {} arrives in UTC, where its hour or its date may differ; "
+    "convert it first with .astimezone(UTC) if only the instant matters, or pass its time zone too and convert it back",
+)
+
 NO_RETRIES = Notice(
     "no retries",
     "a task of {} has failed and has no retries, so its retry_if or retry_delay has no effect; "

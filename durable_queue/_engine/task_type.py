@@ -249,7 +249,7 @@ class TaskType:
 
     def _write_result(self, codec: FunctionCodec, value: object) -> tuple[JsonText | None, Facts]:
         try:
-            return codec.write_result(value)
+            return codec.write_result(value, self.note_lost_zone)
         except PayloadError as error:
             annotation = (
                 "no return annotation" if is_anything(codec.returns) else f"-> {type_name(codec.returns)}"
@@ -265,6 +265,10 @@ class TaskType:
             notice := check_reported(self.codecs, self.returns, text, given, self.name)
         ):
             self.notices.warn(notice)
+
+    def note_lost_zone(self) -> None:
+        """Warn that a datetime in a payload or a result is not the same in UTC."""
+        self.notices.warn(notices.ZONE_IS_LOST)
 
     def note_plain_call(self, function: str) -> None:
         """Warn that its handler has called a cached function without `bind`, unless its own result is cached."""
@@ -352,7 +356,11 @@ class TaskType:
         self, retry_delay: Callable[[BaseException], Duration | None], error: BaseException
     ) -> timedelta | None:
         try:
-            answer = retry_delay(error)
+            try:
+                answer = retry_delay(error)
+            except Exception as raised:  # noqa: BLE001 - the usual wait applies
+                self.notices.warn(notices.retry_delay_has_raised(type(raised)))
+                return None
             try:
                 delay = None if answer is None else as_timedelta(answer, "retry_delay")
             except (TypeError, ValueError):

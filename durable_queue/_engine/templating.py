@@ -192,7 +192,7 @@ class Template:
                 if found := first_non_json(value):
                     self._warn_of_json(found, path)
             else:
-                text, facts = self._registry.codecs.of(annotation).write(value)
+                text, facts = self._registry.codecs.of(annotation).write(value, self._reader.note_lost_zone)
         except PayloadError as error:
             raise self._error(error.reason, path, error.path[1:]) from None
         return json_text.decode(text or "null"), facts

@@ -32,6 +32,7 @@ from durable_queue.serialization._pydantic import is_old_model
 from durable_queue.serialization._pydantic_hooks import old_model_advice
 from durable_queue.serialization._round_trip import Comparison, Problem, are_equal, wrong_type
 from durable_queue.serialization._warnings import hold_back_warnings
+from durable_queue.serialization._zones import OnLostZone
 
 _T = TypeVar("_T")
 
@@ -195,7 +196,7 @@ class ClassCodec(Generic[_T]):
         self._paths = [name for name, kind in (self._scalars or {}).items() if kind is Path]
         self._may_hide_state = None if self._scalars is None else hidden_state_test(task_class)
 
-    def write(self, task: _T) -> tuple[JsonText, Facts]:
+    def write(self, task: _T, on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
         """Return the text of a task and the facts about it; see `PayloadCodec.encode`."""
         if type(task) is not self.task_class:
             raise TypeError(
@@ -229,7 +230,7 @@ class ClassCodec(Generic[_T]):
             found = None if are_equal(again, task) else self._difference(task, again, text)
             if found is None:
                 if may_lose_state:
-                    check_state(self._converter, task, again, self._delivered)
+                    check_state(self._converter, task, again, self._delivered, on_lost_zone)
                 return text, facts
             problem = found
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything

@@ -79,6 +79,7 @@ from durable_queue.serialization._union_hooks import (
     write_enum,
 )
 from durable_queue.serialization._warnings import float_or_warn
+from durable_queue.serialization._zones import differs_in_utc
 from durable_queue.tasks import format_instant
 
 _MICROSECOND = timedelta(microseconds=1)
@@ -265,6 +266,8 @@ class _Form(NamedTuple):
 def _write_instant(value: datetime) -> Any:
     if value.tzinfo is None or value.utcoffset() is None:
         return value.isoformat(timespec="microseconds")
+    if differs_in_utc(value):
+        note_hidden_state()
     return format_instant(value)
 
 

@@ -21,6 +21,7 @@ from durable_queue.serialization._collection_hooks import mismatch
 from durable_queue.serialization._field_order import takes_dict
 from durable_queue.serialization._untyped import annotation_for
 from durable_queue.serialization._values import ReturnsOf, ValueCodecs, codec_of
+from durable_queue.serialization._zones import OnLostZone
 
 
 class FunctionCodec:
@@ -105,11 +106,11 @@ class FunctionCodec:
     def _make_codec(self, names: frozenset[str]) -> ClassCodec[Any]:
         return codec_of(self._codecs, {name: self.type_of(name) for name in sorted(names)})
 
-    def write(self, arguments: Mapping[str, Any]) -> tuple[JsonText, Facts]:
+    def write(self, arguments: Mapping[str, Any], on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
         """Return the payload of some arguments and the facts about it; PayloadError if one does not fit its type."""
         codec = self._for_names(frozenset(arguments))
         try:
-            return codec.write(codec.task_class(**arguments))
+            return codec.write(codec.task_class(**arguments), on_lost_zone)
         except PayloadError as error:
             raise PayloadError(error.reason + self._advice(arguments, error.path), error.path) from None
 
@@ -175,11 +176,11 @@ class FunctionCodec:
         arguments: dict[str, Any] = vars(self._for_names(self._required.union(data)).read(data, facts))
         return arguments
 
-    def write_result(self, value: object) -> tuple[JsonText | None, Facts]:
+    def write_result(self, value: object, on_lost_zone: OnLostZone = None) -> tuple[JsonText | None, Facts]:
         """Return the text of a result and the facts about it; PayloadError if it does not fit the annotation."""
         if self._result is None or (type(value) is self.returns and type(value) in (int, str, type(None))):
             return write_result(self._codecs.converter, value)
-        text, facts = self._result.write(value)
+        text, facts = self._result.write(value, on_lost_zone)
         return None if text == "null" else text, facts
 
 

@@ -11,6 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
+from datetime import datetime
 from functools import cached_property, lru_cache
 from types import FunctionType, MemberDescriptorType
 from typing import Any
@@ -28,6 +29,7 @@ from durable_queue.serialization._annotations import (
 from durable_queue.serialization._delivered import Delivered
 from durable_queue.serialization._pydantic import field_value, is_model, is_root_model
 from durable_queue.serialization._warnings import warn_once
+from durable_queue.serialization._zones import OnLostZone, differs_in_utc
 
 _MISSING = object()
 _ADDRESS = r" at 0x[0-9a-fA-F]+"
@@ -49,9 +51,16 @@ def hidden_state_test(kind: type) -> Callable[[Any], bool] | None:
     return (lambda value: len(value.__dict__) > count) if _has_dict(kind) else None
 
 
-def check_state(converter: cattrs.Converter, value: object, read_back: object, delivered: Delivered) -> None:
+def check_state(
+    converter: cattrs.Converter,
+    value: object,
+    read_back: object,
+    delivered: Delivered,
+    on_lost_zone: OnLostZone,
+) -> None:
     """Warn of each part of a value that has come back without some of its state."""
-    left, seen, attributes = [(value, read_back)], set(), _Attributes()
+    left: list[tuple[Any, Any]] = [(value, read_back)]
+    seen, attributes = set(), _Attributes()
     while left:
         ours, theirs = left.pop()
         if type(ours) in SCALARS or id(ours) in seen:
@@ -61,6 +70,14 @@ def check_state(converter: cattrs.Converter, value: object, read_back: object, d
         with suppress(Exception):
             if _are_plain_twins(ours, theirs):
                 continue
+            # A hook of the application may have kept the zone.
+            if (
+                on_lost_zone
+                and isinstance(ours, datetime)
+                and differs_in_utc(ours)
+                and theirs.tzname() == "UTC"
+            ):
+                on_lost_zone()
             left += _paired_parts(ours, theirs)
             for loss in _losses(ours, theirs, delivered, attributes):
                 warn_once(converter, f"a value of type {type_name(type(ours))} is stored without {loss}")

@@ -35,6 +35,7 @@ from durable_queue.serialization._misreading import (
     unrelated_classes,
 )
 from durable_queue.serialization._subclasses import narrowed, note_undeclared
+from durable_queue.serialization._zones import OnLostZone
 
 ReturnsOf: TypeAlias = Callable[[str], Any]
 """Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
@@ -66,14 +67,14 @@ class ValueCodec:
                 f"{type_name(annotation)} cannot be stored ({error.__cause__ or error})"
             ) from error
 
-    def write(self, value: object) -> tuple[JsonText, Facts]:
+    def write(self, value: object, on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
         """Return the text of a value and the facts about it.
 
         Raises:
             PayloadError: the value is of another type, or would come back changed.
         """
         try:
-            text, facts = self._codec.write(self._codec.task_class(value))
+            text, facts = self._codec.write(self._codec.task_class(value), on_lost_zone)
         except PayloadError as error:
             raise _unwrapped(error) from None
         return JsonText(text[len(_BEFORE) : -len(_AFTER)]), facts and facts_at(facts, "value")

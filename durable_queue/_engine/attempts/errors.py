@@ -9,7 +9,7 @@ import attrs
 from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
 from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.notices import NO_RETRIES
+from durable_queue._engine.notices import NO_RETRIES, keeps_stored_retries
 from durable_queue._engine.task_type import TaskType
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
@@ -89,6 +89,8 @@ def failed_outcome(
     if may_retry and task.retry_policy.max_attempts == 1 and task_type and task_type.lacks_retries:
         task_type.notices.warn(NO_RETRIES)
     if task.attempts >= task.retry_policy.max_attempts:
+        if may_retry and task_type is not None:
+            _warn_of_stored_retries(task, task_type)
         may_retry = False
     if may_retry and task_type is not None:
         may_retry = task_type.may_retry(error)
@@ -100,6 +102,15 @@ def failed_outcome(
         cancels=cancels,
         duration=duration,
     )
+
+
+def _warn_of_stored_retries(task: StoredTask, task_type: TaskType) -> None:
+    """Warn if a task fails for good after a `retry`, and its type now declares more attempts."""
+    # A postponement or a stop also resets the attempts, but leaves no failure.
+    was_retried = task.attempts_reset and task.last_failure is not None and not task.cancel_requested
+    stored, declared = task.retry_policy, task_type.retry_policy
+    if was_retried and declared is not None and declared.max_attempts > stored.max_attempts:
+        task_type.notices.warn(keeps_stored_retries(stored.max_attempts, declared.max_attempts))
 
 
 def own_kind(error: BaseException) -> FailureKind:

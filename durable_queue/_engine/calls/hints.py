@@ -1,8 +1,9 @@
-"""Finds advice for the error of a wait: a task that is held, or an output that was deleted."""
+"""Finds advice about a wait: a task that is held or waits, or an output that was deleted."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterable
+from itertools import islice
 
 from durable_queue._core.holding import is_held
 from durable_queue._core.outputs import needed_outputs
@@ -15,16 +16,23 @@ _MOST_READ = 100
 
 async def hold_hint(storage: QueueStorage, task_id: str) -> str:
     """Return the end of a timeout's message if a task or one that it waits for is held; otherwise ""."""
-
-    def awaited(task: StoredTask) -> Iterable[str]:
-        # The last are the most likely to be unfinished.
-        return reversed(task.depends_on) if task.status is TaskStatus.WAITING else ()
-
-    async for _, id_, task in _search(storage, task_id, awaited):
+    async for _, id_, task in _search(storage, [task_id], _awaited):
         if task and is_held(task) and not (task.status.is_terminal or task.status is TaskStatus.RUNNING):
             needed = "" if id_ == task_id else f", which {task_id!r} waits for,"
             return f"; task {id_!r}{needed} is held. To let it go on: queue.release({id_!r})"
     return ""
+
+
+async def awaited_tasks(storage: QueueStorage, ids: Iterable[str]) -> AsyncIterator[StoredTask]:
+    """Yield some of these tasks, and the nearest that they wait for."""
+    async for _, _, task in _search(storage, list(islice(ids, _MOST_READ // 2)), _awaited):
+        if task:
+            yield task
+
+
+def _awaited(task: StoredTask) -> Iterable[str]:
+    # The last are the most likely to be unfinished.
+    return reversed(task.depends_on) if task.status is TaskStatus.WAITING else ()
 
 
 async def deletion_hint(storage: QueueStorage, task_id: str) -> str:
@@ -34,7 +42,7 @@ async def deletion_hint(storage: QueueStorage, task_id: str) -> str:
         can_resume = task.status is TaskStatus.CANCELLED and task.cancelled_with_parent
         return needed_outputs(task) if can_resume else ()
 
-    async for above, id_, task in _search(storage, task_id, needed):
+    async for above, id_, task in _search(storage, [task_id], needed):
         # While such a task is stored, its key gives nothing else, and its inputs are not made anew.
         keyed = [repr(one.id) for one in above if one.key is not None]
         # `get` raises for a record that is only unreadable.
@@ -47,11 +55,11 @@ async def deletion_hint(storage: QueueStorage, task_id: str) -> str:
 
 
 async def _search(
-    storage: QueueStorage, start: str, edges: Callable[[StoredTask], Iterable[str]]
+    storage: QueueStorage, starts: list[str], edges: Callable[[StoredTask], Iterable[str]]
 ) -> AsyncIterator[tuple[tuple[StoredTask, ...], str, StoredTask | None]]:
     """Yield for the nearest tasks the records that have led there, the id, and the record if it can be read."""
-    level: dict[str, tuple[StoredTask, ...]] = {start: ()}
-    seen = {start}
+    level: dict[str, tuple[StoredTask, ...]] = dict.fromkeys(starts, ())
+    seen = set(starts)
     while level:
         found, current, level = await storage.get_many(list(level)), level, {}
         for id_, above in current.items():

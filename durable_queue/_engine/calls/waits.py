@@ -11,13 +11,14 @@ from typing import Any, TypeVar
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.calls.hints import deletion_hint, hold_hint
+from durable_queue._engine.calls.standstill import StandstillWatch
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notifier import Waiter
 from durable_queue._util.pause import Pause
-from durable_queue.clock import within
+from durable_queue.clock import FakeQueueClock, within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
 from durable_queue.health import DrainResult, RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
@@ -42,6 +43,7 @@ class Waits:
         self._writer = writer
         self._worker = worker
         self._storage, self._clock = parts.storage, parts.clock
+        self._has_fake_clock = isinstance(parts.clock, FakeQueueClock)
         self._status, self._notifier = parts.status, parts.notifier
         self._poller: asyncio.Task[None] | None = None
 
@@ -230,12 +232,16 @@ class Waits:
         timeout: timedelta | None,
     ) -> None:
         """Await news for a waiter in what is left of its timeout, or raise a TimeoutError that names a late task."""
+        watch = StandstillWatch(self._parts, waiter) if self._has_fake_clock else None
         try:
             await within(self._clock, left, news, "")
         except TimeoutError:
             late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
             hint = await self._hold_hint(late, timeout)
             raise TimeoutError(f"task {late!r} had not ended within {timeout}{hint}") from None
+        finally:
+            if watch is not None:
+                watch.cancel()
 
     async def _hold_hint(self, task_id: str, timeout: timedelta | None) -> str:
         # A caller with a timeout of zero only polls, and does not read the message.

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from functools import partial
 
 from durable_queue._core.claims import claim, claim_next, complete_hits
 from durable_queue._core.keys import Successors
+from durable_queue._core.precedence import Ahead
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine import notices
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._ordering import is_eligible, is_expired
 from durable_queue.tasks import StoredTask, TaskStatus
+
+LONG_WAIT = timedelta(minutes=1)
+"""How long the retry of another task must delay a task to get a warning. Short waits for retries are routine."""
 
 
 class Claimer:
@@ -90,7 +96,22 @@ class Claimer:
         ahead = await self._parts.precedence.keeps_back(tx, task, running())
         if ahead is not None and ahead.why == "last_run":
             self._parts.log.waits_for_last_run(task, ahead.task)
+        elif ahead is not None:
+            self._warn_of_long_retry(task, ahead)
         return ahead is not None
+
+    def _warn_of_long_retry(self, task: StoredTask, ahead: Ahead) -> None:
+        """Warn if a scheduled run or a cleanup is long delayed by the retry of another task."""
+        other, task_type = ahead.task, self._parts.registry.types.get(task.type)
+        if task_type is None or other.status is not TaskStatus.RETRY_SCHEDULED or other.is_postponed:
+            return
+        ready_since = max(task.updated_at, task.next_attempt_at or task.updated_at)
+        if (other.next_attempt_at or ready_since) - ready_since < LONG_WAIT:
+            return
+        if ahead.why == "failed_work":
+            task_type.notices.warn(notices.dependent_waits_for_retry(other.id, other.type))
+        elif ahead.why == "earlier_run" and task.schedule is not None:
+            task_type.notices.warn(notices.schedule_waits_for_retry(task.schedule.name, other.id))
 
     async def _complete_hits(self, tx: Transaction) -> bool:
         """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""

@@ -64,6 +64,46 @@ async def test_a_retry_delay_that_is_no_duration_gets_one_warning(queue, caplog,
     assert "SECRET" not in caplog.text
 
 
+async def test_a_retry_delay_that_raises_gets_one_warning(queue, caplog):
+    record = await outcome(queue, fail, retry_policy=tries(3), retry_delay=lambda _: {}["SECRET"])
+
+    assert (record.attempts, count(caplog, "retry_delay of 'work' raised KeyError")) == (3, 1)
+    assert "SECRET" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("declared", "given", "warnings"),
+    [(tries(3), None, 1), (tries(3), tries(3), 0), (tries(1), None, 0), (None, None, 0)],
+)
+async def test_a_retried_task_with_fewer_attempts_than_are_now_declared_is_warned_of(
+    make_queue, caplog, declared, given, warnings
+):
+    """S6.3."""
+    before, after = make_queue(), make_queue()
+    task_id = (await outcome(before, fail)).id
+    await before.stop()
+    after.register(Work, fail, retry_policy=declared)
+
+    await after.retry(task_id, retry_policy=given)
+    await run_all(after)
+
+    assert count(caplog, "retry(task_id, retry_policy=...)") == warnings
+
+
+async def test_a_call_with_fewer_retries_of_its_own_is_not_warned_of(queue, caplog):
+    """S6.3: not even after a postponement, which resets the attempts as a retry does."""
+    postpones = iter([True])
+
+    async def poll(task, context):
+        return context.postpone(delay=0) if next(postpones, False) else await fail(task, context)
+
+    queue.register(Work, poll, retries=3)
+    task_id = await queue.enqueue(Work(), retry_policy=RetryPolicy.none())
+    await queue.start()
+
+    assert ((await queue.wait(task_id)).status.value, count(caplog, "retry_policy=")) == ("failed", 0)
+
+
 @pytest.mark.parametrize(
     ("page", "options", "warnings"),
     [

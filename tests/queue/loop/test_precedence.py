@@ -8,7 +8,18 @@ import pytest
 
 from durable_queue import ManualGate, ReasonKind, TaskContext, TaskStatus, task
 from durable_queue.testing import FAKE_START, advance, crash
-from tests.queue.common import DAY, HOUR, RUN, atomic_only, counted_calls, memory_only, statuses, tries
+from tests.queue.common import (
+    DAY,
+    HOUR,
+    MINUTE,
+    RUN,
+    SECOND,
+    atomic_only,
+    counted_calls,
+    memory_only,
+    statuses,
+    tries,
+)
 from tests.queue.handlers import fail
 from tests.settling import settle
 from tests.support import Work
@@ -25,7 +36,7 @@ class Program:
         async def part(name: str) -> str:
             self.log.append(name)
             if name == "postponing":
-                TaskContext.current().postpone(HOUR)
+                TaskContext.current().postpone(delay=HOUR)
             elif name in self.failing:
                 raise OSError
             else:
@@ -160,6 +171,21 @@ async def test_a_cleanup_waits_for_a_retry_as_long_as_that_can_come(program, clo
     assert program.log[2:] == (["flaky", "cleanup"] if how == "retried" else ["cleanup"])
 
 
+@memory_only
+@pytest.mark.parametrize(("delay", "warnings"), [(HOUR, 1), (30 * SECOND, 1), (SECOND, 0)])
+async def test_a_long_wait_of_a_cleanup_for_retries_gets_one_warning(program, clock, caplog, delay, warnings):
+    """S4.10: several short waits add up."""
+    program.failing.add("flaky")
+    await program.begin(program.part.bind("flaky").options(retry_policy=tries(4, delay)))
+
+    await advance(program.queue, clock, 3 * delay)
+
+    told = [record for record in caplog.records if "waits for a retry" in record.message]
+    assert (program.log[-1], [one.task_type for one in told]) == ("cleanup", ["clean_up"] * warnings)
+    flaky_id = await program.id_of("flaky")
+    assert all(flaky_id in one.message for one in told)
+
+
 async def test_a_delay_or_a_postponement_does_not_keep_a_cleanup_back(program):
     """S4.10."""
     await program.begin(program.part.bind("late").options(delay=HOUR), program.part.bind("postponing"))
@@ -235,6 +261,30 @@ async def test_the_wait_of_a_cleanup_costs_in_proportion_to_the_parts(make_queue
         return calls()
 
     assert await cost_of(80) < 5 * await cost_of(20)
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("limit", "wait", "postpones", "warnings"),
+    [(1, HOUR, False, 1), (1, 90 * SECOND, False, 0), (1, HOUR, True, 0), (None, HOUR, False, 0)],
+)
+async def test_a_long_wait_of_a_schedule_for_a_retry_gets_one_warning(
+    make_queue, clock, caplog, limit, wait, postpones, warnings
+):
+    """S18.3."""
+
+    async def ping(task, context):
+        return context.postpone(delay=wait) if postpones else await fail(task, context)
+
+    queue = make_queue()
+    queue.register(Work, ping, max_concurrent=limit, retry_policy=tries(2, wait))
+    await queue.start()
+    await queue.schedule("heartbeat", Work(), every=MINUTE)
+
+    await advance(queue, clock, 2.25 * MINUTE)
+    await advance(queue, clock, SECOND)
+
+    assert sum("the schedule 'heartbeat' starts no run" in line for line in caplog.messages) == warnings
 
 
 async def test_a_held_run_does_not_stop_its_schedule(make_queue, clock):
