@@ -133,7 +133,7 @@ def pytest_addoption(parser):
     parser.addoption(
         "--without-quick-storages",
         action="store_true",
-        help="leave memory and SQLite to another run where the same test also runs here on another storage",
+        help="leave the quick cases of a test to `make test` if the same test also runs here on another storage",
     )
 
 
@@ -163,13 +163,13 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.medium)
     _mark_costly_twins(items)
     if config.option.quick:
-        _deselect(config, items, lambda item: not _is_light(item) or item.get_closest_marker("medium"))
+        _deselect(config, items, lambda item: not _is_quick(item))
     if config.option.without_integration:
         _deselect(config, items, lambda item: item.get_closest_marker("integration"))
     if config.option.without_quick_storages:
-        staying = {item.function for item in items if _has_storage(item) and not _is_light(item)}
+        staying = {item.function for item in items if _has_storage(item) and not _is_quick(item)}
         _deselect(
-            config, items, lambda item: _has_storage(item) and _is_light(item) and item.function in staying
+            config, items, lambda item: _has_storage(item) and _is_quick(item) and item.function in staying
         )
     yield
     # After `-m` has made its choice.
@@ -208,8 +208,13 @@ def _has_parameter(item, name):
 
 
 def _is_light(item):
-    """Return whether it is quick or medium. CI runs all such tests with the oldest versions."""
+    """Return whether it is quick or medium."""
     return not (item.get_closest_marker("slow") or item.get_closest_marker("integration"))
+
+
+def _is_quick(item):
+    """Return whether `make test` runs it."""
+    return _is_light(item) and not item.get_closest_marker("medium")
 
 
 @pytest.hookimpl(tryfirst=True)
