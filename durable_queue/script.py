@@ -31,8 +31,8 @@ def run(
     so on stderr. A storage holds one run, which is identified by its function, its arguments and the working directory.
 
     To begin anew is to forget the stored tasks and call the function again. Only the results of functions with
-    ``cache=True`` are kept. Once a run has returned its result, the next run begins anew. An unfinished run also begins
-    anew if both of these are true:
+    `cache` or `cache_by` are kept. Once a run has returned its result, the next run begins anew. An unfinished run also
+    begins anew if both of these are true, and its unfinished calls then keep their idempotency keys:
 
     * Beginning anew would repeat no uncached work.
     * The run has cached calls, or the function of `call` has changed.
