@@ -290,6 +290,7 @@ run(large.bind(), "run.db")
             line = next(line for line in process.stderr if line.startswith("The run is waiting"))
             assert "its storage fails: disk I/O error" in line
             process.send_signal(signal.SIGINT)
+            assert "work is kept" not in process.stderr.read()
             assert process.wait() == -signal.SIGINT
         finally:
             process.kill()
