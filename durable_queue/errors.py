@@ -80,6 +80,8 @@ timeout. The others are the queue's own, and "payload" includes a result or chil
 # It ends the stored traceback of a "payload" failure, so that the kind is known on an adapter that drops `kind`.
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
 
+WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the task"
+
 WAYS_BESIDE_CONSUMER = (
     "to read or to enqueue, use a queue without starting it, that is without start() or a with block; "
     "to run tasks, stop the other queue, or wait for its end with standby=True"
@@ -95,12 +97,11 @@ def is_short_id(text: object) -> bool:
 
 def why_not_stored(task_id: str) -> str:
     """Return the end of the message about an id that no stored task has."""
-    removed = "if the id is right, retention, purge or delete has removed the task"
     if not is_short_id(task_id):
-        return removed
+        return WHY_NOT_STORED
     return (
         "messages show only the end of an id, and this call needs the whole id, which "
-        f"find_tasks({task_id!r}) finds; {removed}"
+        f"find_tasks({task_id!r}) finds; {WHY_NOT_STORED}"
     )
 
 
