@@ -20,11 +20,33 @@ MOST_CHARACTERS = 16 * 2**20
 
 _encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _LISTS_OF_FILES = ("given_files", "returned_files", "global_files")
+_NOTES = "notes:{"
+"""Begins the last of the stored `changed_texts` if that is the JSON of the notes.
+
+Release 0.5.0 ignores a whole entry that has an unknown field. It only looks up names of files in this list.
+"""
 
 
 def entry_name(*parts: object) -> str:
     """Return the name for some JSON values; the order of a dict counts."""
     return blake2b(json.dumps(parts).encode(), digest_size=20).hexdigest()
+
+
+class Notes(NamedTuple):
+    """What has shown only while a function ran, and what a hit has to warn of. The names of the fields are stored.
+
+    Attributes:
+        has_file_name: whether a `str` among the arguments names a file; None if that has not been checked.
+        annotation: the return annotation that would have kept the value, which has become plain JSON; or None.
+        attributes: those to which a method has assigned plain data.
+    """
+
+    has_file_name: bool | None = None
+    annotation: str | None = None
+    attributes: Sequence[str] = ()
+
+
+_NO_NOTES = Notes()
 
 
 class Result(NamedTuple):
@@ -43,6 +65,7 @@ class Result(NamedTuple):
         changed_paths: the paths in globals whose files have changed during the call, and so are not compared.
         changed_texts: the strings in the code and in globals that name a file which has changed during the call.
         has_read_metadata: whether the function has read the metadata of its task.
+        notes: see `Notes`. They are stored among `changed_texts`.
     """
 
     digest: str
@@ -57,6 +80,7 @@ class Result(NamedTuple):
     changed_paths: Sequence[str] = ()
     changed_texts: Sequence[str] = ()
     has_read_metadata: bool = False
+    notes: Notes = _NO_NOTES
 
     @property
     def own_files(self) -> list[FileState]:
@@ -96,7 +120,19 @@ def results_in(text: str) -> list[Result]:
 
 
 def _json_of(result: Result) -> str:
-    return _encode({name: value for name, value in zip(result._fields, result, strict=True) if value})
+    fields = {name: value for name, value in zip(result._fields, result, strict=True) if value}
+    if fields.pop("notes") != _NO_NOTES:
+        known = {name: value for name, value in result.notes._asdict().items() if value not in (None, ())}
+        fields["changed_texts"] = [*result.changed_texts, _NOTES + _encode(known)[1:]]
+    return _encode(fields)
+
+
+def _notes_in(text: str) -> Notes:
+    """Read what follows `_NOTES`. A later release may add fields."""
+    notes = Notes(**{name: value for name, value in json.loads("{" + text).items() if name in Notes._fields})
+    if not all(type(one) is str for one in [notes.annotation or "", *notes.attributes]):
+        raise ValueError
+    return notes._replace(attributes=tuple(notes.attributes))
 
 
 def _result_of_0_4_0(
@@ -113,7 +149,10 @@ def _result_of(fields: dict[str, Any]) -> Result:
         if name in fields:
             fields[name] = [FileState(*state) for state in fields[name]]
             texts += (text for state in fields[name] for text in (state.path, state.resolved))
-    result = Result(**fields)
+    notes = _NO_NOTES
+    if (changed := fields.get("changed_texts")) and type(changed) is list and changed[-1].startswith(_NOTES):
+        notes = _notes_in(changed.pop().removeprefix(_NOTES))
+    result = Result(**fields, notes=notes)
     texts += (one for one in (result.result_text, result.result_facts) if one is not None)
     texts += [*result.changed_paths, *result.changed_texts]
     are_names = all(one is None or type(one) is dict for one in (result.inputs, result.code))

@@ -117,8 +117,10 @@ def is_program(path: str) -> bool:
 
 def names_another_file(texts: Iterable[str], paths: Iterable[str]) -> bool:
     """Whether one of some strings names a file that none of the paths leads to. It may block as a disk does."""
-    files = {os.path.realpath(text) for text in texts if os.path.isfile(text)}  # noqa: PTH113 - a Path may raise for a text that is no name
-    return bool(files and files.difference(map(os.path.realpath, paths)))
+    with suppress(OSError, ValueError):
+        files = {os.path.realpath(text) for text in texts if os.path.isfile(text)}  # noqa: PTH113 - a Path may raise for a text that is no name
+        return bool(files and files.difference(map(os.path.realpath, paths)))
+    return False
 
 
 def states_of(paths: Iterable[str]) -> list[FileState]:

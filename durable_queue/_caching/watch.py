@@ -30,10 +30,11 @@ class Watch:
         files: a result with nothing but its files; None if no result could tell when it is out of date.
         has_folder: whether the reason for having no `files` is a folder among the arguments or in the result.
         has_changed_file: whether the reason is an argument that has changed and was not returned.
-        has_file_name: whether one of `texts` names a file that is not looked at.
+        has_file_name: whether one of `texts` names a file that is not looked at; None without any.
     """
 
-    is_done = has_folder = has_changed_file = has_file_name = False
+    is_done = has_folder = has_changed_file = False
+    has_file_name: bool | None = None
     files: Result | None = None
     _given_before: list[FileState] | None = None
     _named_before: Sequence[FileState] = ()
@@ -75,8 +76,7 @@ class Watch:
         """Take the states once the function has returned, given the paths in its result; set the attributes."""
         self.is_done = True
         if self._texts:
-            with suppress(OSError, ValueError):
-                self.has_file_name = names_another_file(self._texts, [*self._given, *self._named, *in_result])
+            self.has_file_name = names_another_file(self._texts, [*self._given, *self._named, *in_result])
         if self._given_before is None:
             return
         given, returned = self._states_of(self._given), self._states_of(in_result)

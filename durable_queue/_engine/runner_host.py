@@ -23,7 +23,7 @@ from durable_queue._engine.task_type import TaskType
 from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
 from durable_queue.health import RunState
-from durable_queue.outcomes import Outcome
+from durable_queue.outcomes import Completed, Outcome
 from durable_queue.tasks import StoredTask
 
 EVENT_BUFFER = 1024
@@ -94,6 +94,8 @@ class EngineHost:
         miss = self._parts.services.cache.miss_of_hand_off(task.id)
         if miss is not None and ending.new_tasks is None:
             await self._parts.services.cache.remember(miss, returned.for_cache(), ending.outcome)
+        elif ending.new_tasks is None and isinstance(ending.outcome, Completed):
+            self._parts.services.cache.warn_of_unknown_call(task_type)
         return ending
 
     async def end_hand_off(self, task_id: str, reference: str, ending: Ending, raised_at: str | None) -> None:

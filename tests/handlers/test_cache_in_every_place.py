@@ -238,8 +238,8 @@ def test_what_a_cancelled_call_returns_is_not_remembered(place, program):
 
 
 @only_in("dask")
-def test_a_call_that_outlasts_its_queue_gives_no_stale_result(program):
-    """S29.3: the file changes while no queue runs."""
+def test_a_call_that_outlasts_its_queue_gives_no_stale_result(program, caplog):
+    """S29.3, S29.7: the file changes while no queue runs."""
     task_id = program.begin_reading()
     program.queue.stop()
     program.source.write_text("longer")
@@ -248,6 +248,7 @@ def test_a_call_that_outlasts_its_queue_gives_no_stale_result(program):
     program.go_on.touch()
 
     assert program.queue.result(task_id, timeout=LONG) == "old"
+    assert "is not cached, because the call went to a cluster before" in caplog.text
     assert program.read_again().result == "longer"
 
 

@@ -79,6 +79,7 @@ from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.caching.by_value import identify
 from durable_queue._engine.caching.cache import Miss
+from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
 from durable_queue._engine.caching.turns import AnyCall
 from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
 from durable_queue._engine.task_type import TaskType
@@ -366,7 +367,7 @@ class Attempt:
             return None
         if not await self._take_turn(call):
             return Requeued(has_started=False)
-        found = await cache.look_up(call, instance)
+        found = await cache.look_up(call)
         if isinstance(found, Miss) and not self._has_own_thread(task_type):
             await cache.look_before(found)
         return found
@@ -448,8 +449,10 @@ class Attempt:
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
             self._cached_call = None
             cache.begin_hand_off(call, miss)
-        # A function that was stopped may have returned a part of its result.
-        elif miss is not None and self.new_tasks is None and not self._stop_reasons:
+        elif miss is not None and self.new_tasks is None:
+            if self._stop_reasons:
+                # A function that was stopped may have returned a part of its result.
+                miss.obstacle = HAS_TIMED_OUT if Stopped.TIMEOUT in self._stop_reasons else WAS_STOPPED
             await cache.remember(miss, returned.for_cache(), outcome)
 
     async def _finish_steps(self) -> None:

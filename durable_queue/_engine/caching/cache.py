@@ -19,14 +19,14 @@ from typing import NamedTuple, TypeVar, cast
 
 from durable_queue._caching import names
 from durable_queue._caching.entries import Result, results_in, text_of
-from durable_queue._caching.files import paths_in, possible_file_names_in
+from durable_queue._caching.files import names_another_file, paths_in, possible_file_names_in
 from durable_queue._caching.states import Reason
 from durable_queue._caching.watch import Watch
 from durable_queue._engine.caching import folders, sentences
 from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
 from durable_queue._engine.caching.drift import Degree, Drift, Ran
-from durable_queue._engine.caching.reports import Reports
+from durable_queue._engine.caching.reports import Reports, notes_of
 from durable_queue._engine.caching.turns import AnyCall, Turns
 from durable_queue._engine.caching.upgrading import upgraded, with_files_by_role
 from durable_queue._engine.faults import Faults
@@ -40,7 +40,7 @@ from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry
 from durable_queue.clock import QueueClock
 from durable_queue.errors import TaskNotFoundError
-from durable_queue.outcomes import Completed, Outcome
+from durable_queue.outcomes import Completed, HandedOff, Outcome
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
@@ -51,10 +51,14 @@ SLOW_DISK = 1.0
 
 
 class Miss:
-    """A call that has to run, the watch on its files, and whether a setting differed before the call."""
+    """A call that has to run, the watch on its files, and whether a setting differed before the call.
 
-    def __init__(self, call: CachedCall, watch: Watch, drift: Degree) -> None:
-        self.call, self.watch, self.drift = call, watch, drift
+    Attributes:
+        obstacle: the warning that says why its result cannot be stored; None while nothing speaks against that.
+    """
+
+    def __init__(self, call: CachedCall, watch: Watch, drift: Degree, obstacle: Notice | None = None) -> None:
+        self.call, self.watch, self.drift, self.obstacle = call, watch, drift, obstacle
 
 
 class Comparison(NamedTuple):
@@ -100,7 +104,8 @@ class Cache:
         self.say: Callable[[str], None] | None = None
         self._storage, self._registry, self._clock, self._hooks = storage, registry, clock, hooks
         self._faults, self._threads, self._is_started = faults, threads, is_started
-        self._checked_for_names: set[TaskType] = set()
+        # What `Watch.has_file_name` was for the first call of each function.
+        self._has_file_name: dict[TaskType, bool | None] = {}
         self.start()
 
     def start(self) -> None:
@@ -109,6 +114,7 @@ class Cache:
         self.turns = Turns()
         self.by_value = ByValue(self._storage, self._registry, self._with_retries)
         self._is_disk_slow = False
+        self._with_checked_hits: set[TaskType] = set()
         self._functions = CachedFunctions()
         self._folders = folders.Folders()
         self._reports = Reports(self.say)
@@ -138,23 +144,24 @@ class Cache:
         task_type.notices.warn(refusal)
         return None
 
-    async def look_up(self, call: CachedCall, arguments: object) -> Completed | Miss | None:
-        """Return the outcome of a hit, or what `remember` needs; None for a call that cannot be remembered."""
+    async def look_up(self, call: CachedCall) -> Completed | Miss:
+        """Return the outcome of a hit, or what `remember` needs."""
         if self._prefetched.pop(call.task.id, None) is not call:
             await self._with_retries("get_entries", partial(self._read_entries, [call]))
         self._reports.looked_up(call)
         drift = self._drift.of_settings(call)
         [found] = await self._find([call]) if call.results else [None]
         if found is not None and (outcome := self._outcome_of(call, found)):
+            await self._check_file_names([(call, found.result)])
             return outcome
         if self._reports.wants_reason(call):
             self._reports.missed(call, Reason([names.RETURNS]) if found else await self._reason_for(call))
         # The steps of an earlier attempt may have read the files when those were different.
         if await self._has_steps(call.task):
-            return None
+            return Miss(call, Watch((), (), (), {}), drift, sentences.HAS_EARLIER_STEPS)
         self._drift.begin_call(call)
         # One call of each function is enough for this warning, because the others usually look alike.
-        texts = [] if call.task_type in self._checked_for_names else possible_file_names_in(vars(arguments))
+        texts = [] if call.task_type in self._has_file_name else possible_file_names_in(vars(call.arguments))
         named = call.state.paths if len(call.state.paths) <= sentences.MOST_GLOBAL_PATHS else ()
         return Miss(call, Watch(call.paths, named, texts, self._reports.constants_of(call)), drift)
 
@@ -188,24 +195,33 @@ class Cache:
     async def remember(self, miss: Miss, ran: Ran, outcome: Outcome) -> None:
         """Give the outcome of a plain return its entry, unless that could lead to a stale result."""
         call, watch, warn = miss.call, miss.watch, miss.call.task_type.notices.warn
+        if isinstance(outcome, HandedOff):
+            warn(sentences.HAS_HANDED_OFF)
         if not isinstance(outcome, Completed):
             return
         if ran.has_read_dependencies:
             warn(sentences.DEPENDENCIES_ARE_NOT_CACHED)
+            return
+        if miss.obstacle is not None:
+            warn(miss.obstacle)
             return
         if (drift := max(miss.drift, self._drift.after_call(call, ran))) is Degree.DECISIVE:
             return
         if not watch.is_done:
             paths = paths_in(ran.value)
             await self._in_thread(partial(watch.look_after, paths), if_=watch.may_have_files or bool(paths))
-        self._checked_for_names.add(call.task_type)
+        if not self._has_file_name.get(call.task_type) and (watch.has_file_name is not None):
+            self._has_file_name[call.task_type] = watch.has_file_name
+        has_file_name = self._has_file_name.setdefault(call.task_type, None)
         if watch.has_file_name:
             warn(sentences.FILE_NAME_IS_NOT_WATCHED)
         if watch.has_folder:
             warn(sentences.FOLDER_IS_NOT_CACHED)
         elif watch.has_changed_file:
             warn(sentences.CHANGED_FILE_IS_NOT_RETURNED)
-        elif watch.files is not None:
+        elif watch.files is None:
+            warn(sentences.FILE_CANNOT_BE_CHECKED)
+        else:
             state = call.state
             result = watch.files._replace(
                 digest=state.digest if drift is Degree.NONE else names.UNKNOWN_CODE,
@@ -214,6 +230,7 @@ class Cache:
                 result_text=outcome.result_text,
                 result_facts=outcome.result_facts,
                 has_read_metadata=ran.has_read_metadata,
+                notes=notes_of(call, ran.value, has_file_name=has_file_name),
             )
             self._reports.used(call, result, watch.before)
             self._attach_entry(
@@ -238,6 +255,12 @@ class Cache:
     def miss_of_hand_off(self, task_id: str) -> Miss | None:
         """Return what `begin_hand_off` has kept."""
         return self._handed_off[task_id][1] if task_id in self._handed_off else None
+
+    def warn_of_unknown_call(self, task_type: TaskType) -> None:
+        """Warn that a call has completed on a cluster without a miss, unless a warning has given another reason."""
+        refusals = {sentences.HAS_NO_BYTECODE.topic, sentences.TOO_MANY_PATHS.topic}
+        if task_type.cache and task_type.cache_by is None and refusals.isdisjoint(task_type.notices.given):
+            task_type.notices.warn(sentences.BEGAN_BEFORE_START)
 
     def end_hand_off(self, task_id: str) -> None:
         """Note that a task has no call on a cluster any more."""
@@ -281,6 +304,8 @@ class Cache:
             # The caller is a transaction, for which all other writes wait.
             async with asyncio.timeout(SLOW_DISK):
                 found = await self._find(calls)
+                pairs = zip(calls, found, strict=False)
+                await self._check_file_names([(call, hit.result) for call, hit in pairs if hit])
         except TimeoutError:
             self._is_disk_slow = True
             return []
@@ -351,6 +376,7 @@ class Cache:
                 found.outdated[call.task.id] = verdict
             else:
                 self._reports.used(call, verdict)
+                await self._check_file_names([(call, verdict)])
         return found
 
     # Shared by all of them
@@ -389,6 +415,19 @@ class Cache:
             return found
 
         return await self._in_thread(look, if_=any(map(_may_have_files, calls)))
+
+    async def _check_file_names(self, hits: Sequence[tuple[CachedCall, Result]]) -> None:
+        """Look for a file name among the arguments of each function's first hit that has no note about that.
+
+        The results of earlier releases have none.
+        """
+        for call, result in hits:
+            if result.notes.has_file_name is None and call.task_type not in self._with_checked_hits:
+                self._with_checked_hits.add(call.task_type)
+                texts = possible_file_names_in(vars(call.arguments))
+                paths = [*call.paths, *call.state.paths, *(file.path for file in result.returned_files)]
+                if texts and await self._threads.run(partial(names_another_file, texts, paths)):
+                    call.task_type.notices.warn(sentences.FILE_NAME_IS_NOT_WATCHED)
 
     def _outcome_of(self, call: CachedCall, hit: _Hit) -> Completed | None:
         """Return the outcome of a hit; None if the result is damaged, or does not fit the return annotation."""

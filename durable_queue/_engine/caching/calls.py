@@ -27,6 +27,7 @@ class CachedCall:
     """A task of a cached function.
 
     Attributes:
+        arguments: the decoded ones.
         identity: the function and the arguments, in their stored form.
         folder: the working directory; None if no argument is a relative path.
         name: that of its entry.
@@ -41,13 +42,14 @@ class CachedCall:
         task: StoredTask,
         task_type: TaskType,
         *,
+        arguments: object,
         identity: tuple[object, ...],
         folder: str | None,
         state: State,
         paths: Sequence[str],
     ) -> None:
         self.task, self.task_type, self.state, self.paths = task, task_type, state, paths
-        self.identity, self.folder = identity, folder
+        self.arguments, self.identity, self.folder = arguments, identity, folder
         self.name = self.name_in(folder)
         self.results: Sequence[Result] = ()
         self.stored_at: datetime | None = None
@@ -100,6 +102,7 @@ class CachedFunctions:
         return CachedCall(
             task,
             task_type,
+            arguments=arguments,
             identity=(task.type, older_version, _payload_of(task, task_type, results)),
             folder=None if all(map(os.path.isabs, paths)) else working_directory(),
             state=self._states[key],

@@ -11,17 +11,26 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
-from durable_queue._caching.entries import Result
+from durable_queue._caching.entries import Notes, Result
 from durable_queue._caching.files import FileState, files_among, is_program
 from durable_queue._caching.states import Reason, State
 from durable_queue._engine.caching import sentences
 from durable_queue._engine.caching.calls import CachedCall
 from durable_queue._engine.task_type import TaskType
+from durable_queue.serialization._annotations import is_anything, type_name
+from durable_queue.serialization._untyped import annotation_for, first_non_json
 
 logger = logging.getLogger("durable_queue")
 
 _MOST_RETURNED_FILES = 10_000
 """How many returned files are remembered. A queue may run for months."""
+
+
+def notes_of(call: CachedCall, value: object, *, has_file_name: bool | None) -> Notes:
+    """Return what to store with the value that a call has returned."""
+    becomes_json = is_anything(call.task_type.returns) and first_non_json(value) is not None
+    annotation = type_name(annotation_for(value)) if becomes_json else None
+    return Notes(has_file_name, annotation, call.state.codes[0].assignments.with_data())
 
 
 class Reports:
@@ -119,6 +128,7 @@ class Reports:
             warn(sentences.changed_files_are_not_compared(list(dict.fromkeys(names))))
         if result.has_read_metadata:
             warn(sentences.METADATA_IS_NOT_COMPARED)
+        _warn_of_notes(call, result)
         for file in result.returned_files:
             if file.size is None:
                 warn(sentences.RETURNED_FILE_IS_MISSING)
@@ -135,3 +145,15 @@ class Reports:
         self._returned[file.resolved] = file, call.task_type, call.name
         if len(self._returned) > _MOST_RETURNED_FILES:
             del self._returned[next(iter(self._returned))]
+
+
+def _warn_of_notes(call: CachedCall, result: Result) -> None:
+    notes, warn = result.notes, call.task_type.notices.warn
+    if notes.has_file_name:
+        warn(sentences.FILE_NAME_IS_NOT_WATCHED)
+    # Earlier releases have stored no notes. Of their results, only one with a `Path` shows that it has lost a type.
+    if (notes.annotation or result.returned_files) and is_anything(call.task_type.returns):
+        warn(sentences.result_is_json(notes.annotation or "Path, or the type that holds its paths"))
+    # With ``cache="arguments"``, the method may have been corrected since.
+    if attributes := [name for name in notes.attributes if name in call.state.codes[0].assignments.names]:
+        warn(sentences.attributes_are_not_set(attributes))

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from durable_queue._caching.names import PLURALS
 from durable_queue._caching.states import Reason
-from durable_queue._engine.notices import Notice
+from durable_queue._engine.notices import JSON, Notice
 
 MOST_GLOBAL_PATHS = 100
 """How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
@@ -111,6 +111,28 @@ FILE_NAME_IS_NOT_WATCHED = Notice(
     "pass it as a Path",
 )
 
+# What a hit does not give
+
+
+def result_is_json(annotation: str) -> Notice:
+    """For a hit on a result that would have kept its type with this return annotation."""
+    return Notice(
+        JSON,
+        "a cached result of {} had a value whose type is not declared, so it is plain JSON now; "
+        f"annotate the function with -> {annotation}",
+    )
+
+
+def attributes_are_not_set(attributes: Sequence[str]) -> Notice:
+    """For a method that leaves data on its instance."""
+    names = listed([f"self.{name}" for name in attributes])
+    return Notice(
+        "cache: attributes",
+        f"{{}} sets {names}, which does not happen when its result comes from the cache; "
+        "return the data, and let the caller assign it",
+    )
+
+
 # Returned files
 
 RETURNED_FILE_IS_MISSING = Notice(
@@ -130,6 +152,26 @@ def returned_file_is_changed(writer: str) -> Notice:
 
 
 # What is not cached
+
+
+def _is_not_stored(reason: str, way_out: str) -> Notice:
+    """The general warning, for the reasons that have none of their own."""
+    return Notice(
+        "cache: not stored",
+        f"the result of a call of {{}} is not cached, because {reason}, so an equal call will run again; {way_out}",
+    )
+
+
+_CACHE_BY = "if a completed call must never be repeated, use cache_by= instead of cache="
+
+HAS_EARLIER_STEPS = _is_not_stored("the call has used the steps of an earlier attempt", _CACHE_BY)
+HAS_TIMED_OUT = _is_not_stored("the call took longer than its timeout", f"increase timeout=, or {_CACHE_BY}")
+WAS_STOPPED = _is_not_stored("the call was asked to stop and may have returned early", _CACHE_BY)
+HAS_HANDED_OFF = _is_not_stored("the call has handed its work off", _CACHE_BY)
+BEGAN_BEFORE_START = _is_not_stored("the call went to a cluster before this queue was started", _CACHE_BY)
+FILE_CANNOT_BE_CHECKED = _is_not_stored(
+    "a Path among its arguments or in its result cannot be looked at", "check that path and its permissions"
+)
 
 
 def settings_have_changed(names: Sequence[str]) -> Notice:

@@ -38,6 +38,8 @@ def _entries_in(storage):
         if type(result) is str:
             yield "entry of the folders", name
         else:
+            # These only decide about warnings.
+            result.pop("changed_texts", None)
             yield f"entry of {json.loads(result.pop('result_text'))}", {"name": name, **result}
 
 

@@ -5,7 +5,9 @@
 import asyncio
 import json
 import os
+import re
 import threading
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -378,6 +380,11 @@ async def test_an_entry_is_in_the_write_of_its_outcome(program, watched):
     assert completed_by(*changes) == [task.id]
 
 
+def reasons_in(caplog):
+    """Return the reasons that the log gives for storing no result."""
+    return re.findall(r"is not cached, because (.+), so an equal call will run again", caplog.text)
+
+
 ENDINGS = {
     "fails": lambda _: 1 / 0,
     "returns what cannot be stored": lambda _: object(),
@@ -390,7 +397,7 @@ ENDINGS = {
 
 @memory_only
 @pytest.mark.parametrize("ending", ENDINGS)
-async def test_only_a_plain_return_is_remembered(program, watched, ending):
+async def test_only_a_plain_return_is_remembered(program, watched, caplog, ending):
     """S29.7."""
     record.action = ENDINGS[ending]
     [task] = await program.run(act.bind())
@@ -400,11 +407,12 @@ async def test_only_a_plain_return_is_remembered(program, watched, ending):
 
     assert watched.entries == []
     assert await program.answer(act.bind()) == (None, "called")
+    assert reasons_in(caplog) == ["the call has handed its work off"] * (ending == "hands off")
 
 
 @memory_only
 @pytest.mark.parametrize("request_", ["cancel", "hold"])
-async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program, watched, request_):
+async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program, watched, caplog, request_):
     """S29.7: it may be a part of the result."""
 
     async def give_a_part(context):
@@ -424,10 +432,41 @@ async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program,
     [task] = await program.finish(task_id)
 
     assert (task.result, watched.entries) == ("part", [])
+    is_stopped = request_ == "hold"
+    assert reasons_in(caplog) == ["the call was asked to stop and may have returned early"] * is_stopped
+
+
+@memory_only
+async def test_the_log_says_once_that_a_late_result_is_not_remembered(program, watched, clock, caplog):
+    """S29.7."""
+
+    async def outlast_the_timeout(context):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return "late"
+
+    program.queue.register(act, timeout=HOUR, replace=True)
+    record.action = outlast_the_timeout
+    for calls in 1, 2:
+        task_id = await program.queue.enqueue(act.bind())
+        await eventually(lambda calls=calls: len(record.calls) == calls)
+        clock.advance(HOUR)
+        assert await program.queue.result(task_id) == "late"
+
+    assert (watched.entries, reasons_in(caplog)) == ([], ["the call took longer than its timeout"])
+
+
+@memory_only
+async def test_the_log_says_that_a_path_cannot_be_looked_at(program, watched, caplog):
+    """S29.7."""
+    await program.run(path_of.bind("no\0name"))
+
+    assert watched.entries == []
+    assert reasons_in(caplog) == ["a Path among its arguments or in its result cannot be looked at"]
 
 
 @atomic_only
-async def test_a_result_from_the_steps_of_an_earlier_attempt_is_not_remembered(program):
+async def test_a_result_from_the_steps_of_an_earlier_attempt_is_not_remembered(program, caplog):
     """S29.3, S29.7: a step may have read a file that has changed since."""
 
     async def in_steps(context):
@@ -439,9 +478,11 @@ async def test_a_result_from_the_steps_of_an_earlier_attempt_is_not_remembered(p
     put("file", "old")
     [failed] = await program.run(act.bind())
     put("file", "new")
+    assert reasons_in(caplog) == []
     await program.queue.retry(failed.id)
 
     assert [task.result for task in await program.finish(failed.id)] == ["old"]
+    assert reasons_in(caplog) == ["the call has used the steps of an earlier attempt"]
     assert [await program.answer(act.bind()) for _ in "12"] == [("new", "called"), ("new", "hit")]
 
 
