@@ -951,6 +951,7 @@ class DurableQueue:
         from durable_queue._engine.calls.operations import Cancel
 
         check_name(task_id, "task_id")
+        self._engine.cancelled_keys.note("task", task_id)
         return await self._call(Cancel(task_id, bool(force)))
 
     async def cancel_group(self, group: str) -> int:
@@ -968,6 +969,7 @@ class DurableQueue:
         from durable_queue._engine.calls.operations import CancelGroup
 
         check_name(group, "group")
+        self._engine.cancelled_keys.note("group", group)
         return await self._call(CancelGroup(group))
 
     async def retry(

@@ -98,6 +98,8 @@ async def _store(
             ids_may_repeat=drafter.id_generator is not None,
             access=Access.CONSUMER if parts.lock.is_ours else without_lock,
         )
+        if parts.cancelled_keys.latest:
+            await parts.cancelled_keys.check(tx, drafts, id_of)
         return ids_of(nodes, id_of)
 
     try:

@@ -31,6 +31,7 @@ from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.loop.arrivals import Arrivals
 from durable_queue._engine.loop.batch import Batching
+from durable_queue._engine.loop.cancelled_keys import CancelledKeys
 from durable_queue._engine.loop.consumer_lock import ConsumerLockHandle
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
@@ -101,6 +102,7 @@ class Parts(ABC):
             why_encrypted=encrypting.error_of,
         )
         self.drafter = drafter = Drafter(registry, clock, options.id_generator, hooks)
+        self.cancelled_keys = CancelledKeys(registry)
         self.limiter = limiter = Limiter(clock, registry, timers.wake_to_claim_threadsafe)
         self.log = TaskLog(
             registry, is_confidential=layer is not None, shows_tracebacks=options.log_tracebacks
