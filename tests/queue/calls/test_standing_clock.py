@@ -41,6 +41,7 @@ def warnings(caplog):
 
 @pytest.mark.parametrize("why", ["retry", "delay of a dependency", "rate"])
 async def test_a_task_that_waits_for_a_time_is_named_once(queue, clock, caplog, begin_wait, why):
+    """S12.6."""
     queue.register(Other, succeed)
     queue.register(Work, fail, rate_limit=RateLimit(1, per=HOUR) if why == "rate" else None)
     if why == "retry":
