@@ -271,7 +271,7 @@ class TaskCancelledError(DurableQueueError):
 
 
 class TaskInterruptedError(DurableQueueError):
-    """The process ended while the task was running.
+    """The process ended while the task was running, or a stop cut off a function that must not run twice.
 
     This error is not raised to a caller. Its name appears in the task's `last_failure.error_type`.
     """

@@ -298,8 +298,8 @@ class DurableQueue:
             timeout: how long one attempt may take. A function in a thread has to check for the timeout, with
                 `TaskContext.raise_if_cancelled`.
             rerun_interrupted: with True, a task that a crash interrupts runs again, and no attempt is used up. With
-                False, the interruption counts as a failed attempt. The default is True for a task function, and the
-                queue's option of this name for a task class.
+                False, the interruption counts as a failed attempt. For a task function, so does a stop that cuts it
+                off. The default is True for a task function, and the queue's option of this name for a task class.
             cache: whether to skip a call that has returned before, if its arguments, files and code are unchanged. Use
                 it only for a function whose result depends on nothing else. The files are each `Path` among the
                 arguments and in the result, so return each file that the function writes. The code includes the
@@ -708,7 +708,9 @@ class DurableQueue:
         Args:
             grace: how long to wait before running tasks are interrupted. By default there is no limit. A coroutine is
                 then cancelled, and a function in a thread is asked to stop. A task that ends because of this goes back
-                into the queue, and its attempt does not count. A second call may shorten the grace.
+                into the queue, and its attempt does not count. For a task function with ``rerun_interrupted=False``,
+                the attempt fails instead, unless the function has itself checked for the request and stopped. A second
+                call may shorten the grace.
 
         Returns:
             The ids of the tasks that were interrupted. If such a task did not end, or its record could not be written,
@@ -931,7 +933,8 @@ class DurableQueue:
     async def cancel(self, task_id: str, *, force: bool = False) -> bool:
         """Cancel a task, together with the unfinished inputs and children in its tree.
 
-        A running task is asked to stop. The tree is cancelled even if the task itself has ended.
+        A running task is asked to stop. The tree is cancelled even if the task itself has ended. If a failed dependency
+        has already cancelled the task, a retry of that dependency with its dependents no longer reopens it.
 
         An input or a child continues if it has a key of either kind, if you enqueued it yourself, or if a task outside
         the tree still needs it.
