@@ -63,6 +63,7 @@ from durable_queue._core.failures import cut_off_failure, no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._engine.attempts.backend import HandlerReturn, current_backend, timeout_error
+from durable_queue._engine.attempts.cached import CachedAttempt
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
@@ -77,10 +78,6 @@ from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
-from durable_queue._engine.caching.by_value import identify
-from durable_queue._engine.caching.cache import Miss
-from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
-from durable_queue._engine.caching.turns import AnyCall
 from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
@@ -161,7 +158,7 @@ class Attempt:
         main_task: the asyncio task that runs it.
         outcome: how it ended; None while it runs, and if the program exits meanwhile.
         new_tasks: the tasks to store with that outcome, or None.
-        entry_name: for a function with `cache_by`, the name under which its result is to be stored; or None.
+        cached: the cache's part in it; None unless its function is cached.
         raised_at: the file and line where the handler's error was raised; None without one.
         early_report: a hand-off report that came before the hand-off was stored, and the future of its answer.
         is_in_thread: whether the handler runs or is about to run in a thread, which cannot be cancelled.
@@ -184,14 +181,11 @@ class Attempt:
     _cancellation: weakref.ref[_CancelMessage] | None = None
     _timers: tuple[TimerHandle, ...] = ()
 
-    # The cached call whose turn it has to give back, and the event that it waits on until it has that turn.
-    _cached_call: AnyCall | None = None
-    _turn_is_free: asyncio.Event | None = None
+    cached: CachedAttempt | None = None
 
     # What is to be written.
     outcome: Outcome | None = None
     new_tasks: NewTasks | None = None
-    entry_name: str | None = None
     raised_at: str | None = None
     early_report: tuple[Report, asyncio.Future[bool]] | None = None
     _time_and_jitter: tuple[datetime, float] | None = None
@@ -306,6 +300,7 @@ class Attempt:
         Every task comes through here, so each part that most tasks do not need is skipped before it is awaited.
         """
         services, task_type = self._services, self._type
+        # With `cache_by`, the look-up comes first and then checks the marker itself.
         if services.storage.has_markers and not (task_type and task_type.cache_by):
             await services.raise_if_marked(self.task)
         if task_type is None or task_type.handler is None:
@@ -314,13 +309,8 @@ class Attempt:
         takes_outputs = task_type.signature and task.takes_outputs
         results = await services.argument_results(task) if takes_outputs else None
         instance = task_type.decode(task, results)
-        miss = None
-        if task_type.cache:
-            ask = self._ask_cache if task_type.cache_by is None else self._ask_cache_by_value
-            found = await ask(task, task_type, instance, results)
-            if isinstance(found, Completed | Requeued):
-                return found
-            miss = found
+        if task_type.cache and (found := await self._ask_cache(task, task_type, instance, results)):
+            return found
         if self._start is not None and self._start.is_late:
             # A gate has closed since the claim, or the task has expired.
             return Requeued(has_started=False)
@@ -330,7 +320,7 @@ class Attempt:
         may_be_spoiled = task_type.cache or (task_type.signature is not None and self._runner is None)
         subprocesses = ended_subprocesses() if may_be_spoiled else None
         try:
-            value = await self._call_handler(task_type, task_type.handler, instance, miss)
+            value = await self._call_handler(task_type, task_type.handler, instance)
         except SystemExit as error:
             self._backend.raise_if_exit_fails(error)
             raise
@@ -346,9 +336,9 @@ class Attempt:
         if may_be_spoiled and await self._is_spoiled(task_type, value, subprocesses):
             task_type.notices.warn(REPEATED_AFTER_SIGNAL)
             return Requeued()
-        if miss is None and self._is_simple_result(value):
+        if self.cached is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())
-        return await self._outcome_of_value(task, task_type, value, miss)
+        return await self._outcome_of_value(task, task_type, value)
 
     async def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
         # The paths that a parent passes on to its children are not its result.
@@ -360,70 +350,23 @@ class Attempt:
 
     async def _ask_cache(
         self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None
-    ) -> Completed | Requeued | Miss | None:
-        """Return the cached outcome, or the miss that the result is to fill; None if the call is not cached."""
-        cache = self._services.cache
-        if (call := cache.call_of(task, task_type, instance, results)) is None:
-            return None
-        if not await self._take_turn(call):
-            return Requeued(has_started=False)
-        found = await cache.look_up(call)
-        if isinstance(found, Miss) and not self._has_own_thread(task_type):
-            await cache.look_before(found)
-        return found
-
-    async def _ask_cache_by_value(
-        self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None
     ) -> Completed | Requeued | None:
-        """Return the cached outcome of a function with `cache_by`, or note under which name to store its result."""
-        services, cache = self._services, self._services.cache
-        cache.end_hand_off(task.id)
-        if call := identify(task, task_type, results):
-            if not await self._take_turn(call):
-                return Requeued(has_started=False)
-            if hit := await cache.by_value.look_up(call):
-                return hit
-            self.entry_name = call.name
-            if earlier := await cache.result_by_arguments(task, task_type, instance, results):
-                return cache.by_value.outcome_of(task, earlier)
-        # Only now, so that a call which its marker completes gets an entry too.
-        if services.storage.has_markers:
-            await services.raise_if_marked(task)
-        return None
-
-    async def _take_turn(self, call: AnyCall) -> bool:
-        """Keep equal calls from running until `_end_turn`; return False if the task is not to start any more."""
-        turns = self._services.cache.turns
-        if turns.is_taken(call) and not await self._wait_for_turn(call):
-            return False
-        turns.take(call)
-        self._cached_call = call
-        return True
-
-    async def _wait_for_turn(self, call: AnyCall) -> bool:
-        """Wait until no equal call runs; return False if the task is not to start any more."""
-        turns = self._services.cache.turns
-        while self._owner.may_claim and not self._backend.is_cancel_requested:
-            if not turns.is_taken(call):
-                self._began = self._services.clock.monotonic()
-                return True
-            self._turn_is_free = turns.when_free(call)
-            await self._turn_is_free.wait()
-        return False
-
-    def _end_turn(self) -> None:
-        if (call := self._cached_call) is not None:
-            self._cached_call = None
-            self._services.cache.finish(call)
+        """Return the outcome of an attempt that need not call its function; otherwise None."""
+        owner = self._owner
+        cached = self.cached = CachedAttempt(self._backend, lambda: owner.may_claim)
+        found = await cached.look_up(task, task_type, instance, results)
+        if cached.has_waited:
+            self._began = self._services.clock.monotonic()
+        if cached.miss is not None and not self._has_own_thread(task_type):
+            await self._services.cache.look_before(cached.miss)
+        return found
 
     def _is_simple_result(self, value: object) -> bool:
         """Return whether a value is a scalar, and the handler has asked for nothing else, such as children."""
         backend = self._backend
         return not (backend.requested or backend.spawned or backend.taken) and type(value) in SCALARS
 
-    async def _outcome_of_value(
-        self, task: StoredTask, task_type: TaskType, value: Any, miss: Miss | None
-    ) -> Outcome:
+    async def _outcome_of_value(self, task: StoredTask, task_type: TaskType, value: Any) -> Outcome:
         """Return the outcome of a handler that has returned, draft its children, and tell the cache."""
         returned = value if type(value) is HandlerReturn else self._backend.returned(value)
         outcome: Outcome
@@ -438,22 +381,15 @@ class Attempt:
                 requested=self._backend.requested,
                 duration=self._elapsed(),
             )
-        if self._cached_call is not None and (miss or self.entry_name):
-            await self._remember(self._cached_call, miss, returned, outcome)
+        if self.cached is not None:
+            await self._tell_cache(self.cached, returned, outcome)
         return outcome
 
-    async def _remember(
-        self, call: AnyCall, miss: Miss | None, returned: HandlerReturn, outcome: Outcome
-    ) -> None:
-        cache = self._services.cache
+    async def _tell_cache(self, cached: CachedAttempt, returned: HandlerReturn, outcome: Outcome) -> None:
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
-            self._cached_call = None
-            cache.begin_hand_off(call, miss)
-        elif miss is not None and self.new_tasks is None:
-            if self._stop_reasons:
-                # A function that was stopped may have returned a part of its result.
-                miss.obstacle = HAS_TIMED_OUT if Stopped.TIMEOUT in self._stop_reasons else WAS_STOPPED
-            await cache.remember(miss, returned.for_cache(), outcome)
+            cached.hand_over()
+        elif self.new_tasks is None:
+            await cached.remember(returned, outcome, has_timed_out=Stopped.TIMEOUT in self._stop_reasons)
 
     async def _finish_steps(self) -> None:
         """Wait for the steps of a handler that has ended, and raise if they change its outcome."""
@@ -508,8 +444,8 @@ class Attempt:
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
             self._phase = "ended"
-            if not (isinstance(self.outcome, Completed) and (self.outcome.entry or self.entry_name)):
-                self._end_turn()
+            if self.cached is not None:
+                self.cached.end(self.outcome)
             self._owner.attempt_ended(self)
 
     def _elapsed(self) -> timedelta:
@@ -517,9 +453,7 @@ class Attempt:
 
     # Calling the handler
 
-    async def _call_handler(
-        self, task_type: TaskType, handler: Callable[..., Any], instance: object, miss: Miss | None
-    ) -> Any:
+    async def _call_handler(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:
         """Call the handler through its runner, in a thread or as a coroutine, and return its value."""
         if self._runner is not None:
             return await self._runner.run(
@@ -531,8 +465,8 @@ class Attempt:
             self.is_in_thread = True
             if middleware:
                 call = partial(call_inside, middleware, self._backend, partial(self._call_to_end, call))
-            elif miss is not None:
-                call = partial(self._call_watched, call, miss.watch)
+            elif self.cached is not None and self.cached.miss is not None:
+                call = partial(self._call_watched, call, self.cached.miss.watch)
             # To hear of the start costs a switch to the loop's thread and back, so ask only if something depends on it.
             is_timed = self._start is not None or task_type.timeout is not None
             value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)
@@ -620,8 +554,8 @@ class Attempt:
     def request_cancellation(self, *, force: bool = False) -> None:
         """Ask the handler to stop; with `force` also cancel its coroutine."""
         self._backend.request_cancel()
-        if self._turn_is_free is not None:
-            self._turn_is_free.set()
+        if self.cached is not None:
+            self.cached.stop_waiting()
         if force:
             self.stop(Stopped.FORCE)
 
@@ -760,7 +694,8 @@ class Attempt:
 
     def on_written(self) -> None:
         """Do what has waited for the write of the outcome."""
-        self._end_turn()
+        if self.cached is not None:
+            self.cached.give_turn_back()
         if self.early_report is not None:
             self.answer_early_report(written=True)
         if self._backend.steps is not None:

@@ -17,7 +17,6 @@ from __future__ import annotations
 from durable_queue._core.children import conclude_with
 from durable_queue._core.dependencies import leaves_inputs, settle
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.caching.by_value import add_entry
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.claimer import Claimer
 from durable_queue._engine.loop.parts import Parts
@@ -123,8 +122,8 @@ class Worker:
             )
             if task.status in TERMINAL_STATUSES:
                 finished[task.id] = task
-                if attempt.entry_name is not None and attempt.new_tasks is None:
-                    add_entry(tx, attempt.entry_name, task)
+                if attempt.cached is not None and attempt.new_tasks is None:
+                    attempt.cached.add_entry(tx, task)
         return finished
 
     def _is_housekeeping_due(self, batch: Batch, tx: Transaction) -> bool:

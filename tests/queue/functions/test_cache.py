@@ -432,8 +432,7 @@ async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program,
     [task] = await program.finish(task_id)
 
     assert (task.result, watched.entries) == ("part", [])
-    is_stopped = request_ == "hold"
-    assert reasons_in(caplog) == ["the call was asked to stop and may have returned early"] * is_stopped
+    assert reasons_in(caplog) == ["the call was asked to stop and may have returned early"]
 
 
 @memory_only

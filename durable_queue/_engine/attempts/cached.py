@@ -1,0 +1,133 @@
+"""What an attempt of a cached function does with the cache.
+
+It takes the turn of its call, so that equal calls wait, and looks the call up. After a miss it hands the result to the
+cache. It gives the turn back once the storage has all that this call will put into its entry.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+from durable_queue._core.transaction import Transaction
+from durable_queue._engine.attempts.backend import HandlerReturn
+from durable_queue._engine.attempts.local import LocalBackend
+from durable_queue._engine.caching.by_value import add_entry, identify
+from durable_queue._engine.caching.cache import Miss
+from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
+from durable_queue._engine.caching.turns import AnyCall
+from durable_queue._engine.task_type import TaskType
+from durable_queue._util.templates import Results
+from durable_queue.outcomes import Completed, Outcome, Requeued
+from durable_queue.tasks import StoredTask
+
+
+class CachedAttempt:
+    """The cache's part of one attempt.
+
+    Args:
+        backend: that of the attempt.
+        may_claim: returns whether the queue is starting tasks.
+
+    Attributes:
+        miss: for a function with `cache`, what its result is to fill; otherwise None.
+        has_waited: whether it has waited for an equal call.
+    """
+
+    miss: Miss | None = None
+    has_waited = False
+
+    # The call whose turn it has, and the event that it waits on until it has that turn.
+    _call: AnyCall | None = None
+    _turn_is_free: asyncio.Event | None = None
+
+    # For a function with `cache_by`, the name under which its result is to be stored.
+    _entry_name: str | None = None
+
+    def __init__(self, backend: LocalBackend, may_claim: Callable[[], bool]) -> None:
+        self._backend, self._may_claim = backend, may_claim
+        self._cache = backend.services.cache
+
+    async def look_up(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> Completed | Requeued | None:
+        """Return the outcome of a hit, or of a task that is not to start any more; None if the function has to run."""
+        if task_type.cache_by is not None:
+            return await self._look_up_by_value(task, task_type, arguments, results)
+        if (call := self._cache.call_of(task, task_type, arguments, results)) is None:
+            return None
+        if not await self._take_turn(call):
+            return Requeued(has_started=False)
+        if isinstance(found := await self._cache.look_up(call), Completed):
+            return found
+        self.miss = found
+        return None
+
+    async def _look_up_by_value(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> Completed | Requeued | None:
+        cache, services = self._cache, self._backend.services
+        cache.end_hand_off(task.id)
+        if call := identify(task, task_type, results):
+            if not await self._take_turn(call):
+                return Requeued(has_started=False)
+            if hit := await cache.by_value.look_up(call):
+                return hit
+            self._entry_name = call.name
+            if earlier := await cache.result_by_arguments(task, task_type, arguments, results):
+                return cache.by_value.outcome_of(task, earlier)
+        # Only now, so that a call which its marker completes gets an entry too.
+        if services.storage.has_markers:
+            await services.raise_if_marked(task)
+        return None
+
+    async def _take_turn(self, call: AnyCall) -> bool:
+        """Wait until no equal call runs, and take the turn; return False if the task is not to start any more."""
+        turns = self._cache.turns
+        while turns.is_taken(call) and self._may_start():
+            self.has_waited = True
+            self._turn_is_free = turns.when_free(call)
+            await self._turn_is_free.wait()
+        if turns.is_taken(call) or (self.has_waited and not self._may_start()):
+            return False
+        turns.take(call)
+        self._call = call
+        return True
+
+    def _may_start(self) -> bool:
+        return self._may_claim() and not self._backend.is_cancel_requested
+
+    def stop_waiting(self) -> None:
+        """End the wait for an equal call, because the task has been asked to stop."""
+        if self._turn_is_free is not None:
+            self._turn_is_free.set()
+
+    async def remember(self, returned: HandlerReturn, outcome: Outcome, *, has_timed_out: bool) -> None:
+        """Give the outcome of a function with `cache` its entry, or warn why it gets none."""
+        if self.miss is not None:
+            # A function that was asked to stop may have returned a part of its result.
+            if self._backend.is_cancel_requested:
+                self.miss.obstacle = HAS_TIMED_OUT if has_timed_out else WAS_STOPPED
+            await self._cache.remember(self.miss, returned.for_cache(), outcome)
+
+    def add_entry(self, tx: Transaction, task: StoredTask) -> None:
+        """Have the write that completes a task with `cache_by` store its result."""
+        if self._entry_name is not None:
+            add_entry(tx, self._entry_name, task)
+
+    def hand_over(self) -> None:
+        """Leave the turn to the cache, because the call goes to a cluster and outlasts its attempt."""
+        if (call := self._call) is not None:
+            self._call = None
+            self._cache.begin_hand_off(call, self.miss)
+
+    def end(self, outcome: Outcome | None) -> None:
+        """Give the turn back now, unless the write of this outcome has an entry."""
+        if not (isinstance(outcome, Completed) and (outcome.entry or self._entry_name)):
+            self.give_turn_back()
+
+    def give_turn_back(self) -> None:
+        """Let an equal call go on."""
+        if (call := self._call) is not None:
+            self._call = None
+            self._cache.finish(call)
