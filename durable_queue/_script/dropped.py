@@ -41,7 +41,7 @@ def lines_about(run: StoredRun, forgotten: dict[str, Forgotten], messages: Messa
     dropped = _not_made(run, forgotten)
     for function, (count, calls) in dropped.items():
         yield visible(
-            f"Beginning anew has dropped {describe_count(count, 'unfinished call')} of {function}, "
+            f"Beginning anew has dropped at least {describe_count(count, 'unfinished call')} of {function}, "
             "which the root did not ask for again."
         )
         if is_on_terminal():
@@ -51,7 +51,10 @@ def lines_about(run: StoredRun, forgotten: dict[str, Forgotten], messages: Messa
             if shown and count > len(shown):
                 yield f"  and {count - len(shown):,} more"
     if dropped:
-        yield "If the root has an effect of its own, such as emptying an inbox, give it rerun_interrupted=False."
+        yield (
+            "That is fine if you have removed them. If the root has an effect of its own, such as emptying an inbox, "
+            "give it rerun_interrupted=False."
+        )
 
 
 def _not_made(run: StoredRun, forgotten: dict[str, Forgotten]) -> dict[str, Forgotten]:

@@ -17,7 +17,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.caching.cache import Comparison
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
-from durable_queue.errors import QueueClosedError
+from durable_queue.errors import QueueClosedError, StorageError
 from durable_queue.health import DrainResult
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -191,6 +191,14 @@ class Internals:
         if not done and self.is_storage_failing and isinstance(self.clock, FakeQueueClock):
             self.clock.advance(self._engine.faults.delay)
         return bool(done)
+
+    def cut_short(self) -> list[str]:
+        """Return the types of the calls that a stop has interrupted or still waits for, and that will be repeated."""
+        slots = self._engine.slots
+        tasks = [one.task for one in list(slots.attempts.values()) if one.is_running]
+        with suppress(QueueClosedError, StorageError):
+            tasks += filter(None, map(self._queue.get_task, list(slots.interrupted)))
+        return sorted({task.type for task in tasks if not self.registry.interruption_of(task).uses_attempt})
 
     def notice_ctrl_c(self) -> None:
         """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""

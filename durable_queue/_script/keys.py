@@ -15,7 +15,8 @@ from hashlib import blake2b
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._script.record import KeptKeys
+from durable_queue._script.program import Program
+from durable_queue._script.record import KeptKeys, record_in
 from durable_queue._script.stored_run import StoredRun
 from durable_queue._util import json_text
 from durable_queue._util.templates import Results, filled
@@ -37,6 +38,21 @@ def keys_to_keep(run: StoredRun, earlier: KeptKeys) -> KeptKeys:
             with suppress(PayloadError):
                 kept.setdefault(_call_of(task, results), []).append(task.id)
     return kept
+
+
+def users_of_keys(run: StoredRun, program: Program) -> list[StoredTask]:
+    """Return the unfinished calls that may have sent a key which only this run knows."""
+    record = record_in(run.root) if run.root else None
+    given = (
+        {key for keys in record.carried.keys.values() for key in keys} if record and record.carried else ()
+    )
+    return [
+        task
+        for task in run.unfinished_effects()
+        if program.reads_key(task.type)
+        and task.started_at is not None
+        and (task.idempotency_key is None or task.idempotency_key in given)
+    ]
 
 
 class Keys:

@@ -19,7 +19,6 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 TO_BEGIN_ANEW = "To begin anew, pass fresh=True."
 TO_REPEAT_THEM = "To begin anew and repeat them, pass fresh=True."
-WORK_IS_KEPT = "Stopped. The finished work is kept for the next run."
 
 
 def say(text: str) -> None:
@@ -57,22 +56,42 @@ def beginning_anew(reason: str) -> str:
 
 def calls_are_repeated(tasks: Sequence[StoredTask], adjective: str) -> str:
     """Return the clause that beginning anew would repeat some calls."""
-    functions = listed(list(dict.fromkeys(task.type for task in tasks)))
-    return f"{describe_count(len(tasks), f'{adjective} call')} of {functions} would be repeated"
+    return f"{describe_count(len(tasks), f'{adjective} call')} of {_functions_of(tasks)} would be repeated"
 
 
 def next_run_repeats(tasks: Sequence[StoredTask]) -> str:
     """Return the line of a run that returns with failures, about the calls that trying them again would repeat."""
     return visible(
         f"The next run begins anew, so {calls_are_repeated(tasks, 'completed')}. "
-        "With cache_by=, a function skips each call that has completed since it got that option."
+        "Take those out of the input first. cache_by= prevents such repeats, but only for calls that complete with it."
     )
 
 
-def has_kept(*, plan: bool, results: bool) -> str | None:
+def gets_new_keys(tasks: Sequence[StoredTask], run: str) -> str:
+    """Return the line about calls that may have had their effect, and whose idempotency keys are given up."""
+    calls = f"{describe_count(len(tasks), 'unfinished call')} of {_functions_of(tasks)}"
+    return visible(
+        f"{run} does not keep the idempotency key of {calls}, so a service may repeat an effect such as a payment. "
+        "For a key that lasts, make one from the arguments."
+    )
+
+
+def stopped(repeated: Sequence[str]) -> str:
+    """Return the last line after Ctrl+C, given the functions whose calls it has cut short."""
+    again = f" It repeats the interrupted calls of {listed(repeated)}." if repeated else ""
+    return visible(f"Stopped. The finished work is kept for the next run.{again}")
+
+
+def _functions_of(tasks: Sequence[StoredTask]) -> str:
+    return listed(list(dict.fromkeys(task.type for task in tasks)))
+
+
+def has_kept(*, plan: bool, results: bool, would_repeat: bool) -> str | None:
     """Return the note for the error of a run that has gone on; None if it has kept nothing."""
     kept = [words for words, is_kept in [("the plan", plan), ("the results", results)] if is_kept]
-    advice = "To begin anew and repeat the completed calls, pass fresh=True." if results else TO_BEGIN_ANEW
+    advice = (
+        "To begin anew and repeat the completed calls, pass fresh=True." if would_repeat else TO_BEGIN_ANEW
+    )
     return f"This run has kept {listed(kept)} of an earlier one. {advice}" if kept else None
 
 

@@ -60,6 +60,11 @@ class Program:
         """Whether a function has that option."""
         return function in self._types and self._types[function].cache_by is not None
 
+    def reads_key(self, function: str) -> bool:
+        """Whether the code of a function or of its helpers asks the context for an idempotency key."""
+        outline = self.outlines.get(function)
+        return outline is not None and not outline.words.isdisjoint({"idempotency_key", "step_key"})
+
     def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
         """Return, by id, the new retry policy of each task whose function has declared another than it does now."""
         found, default = {}, RetryPolicy.none()

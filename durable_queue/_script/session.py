@@ -148,12 +148,14 @@ class Session:
             from durable_queue._script.carrying import carried_from
 
             record.carried = carried_from(last, identity, self._messages)
+            if record.carried is None:
+                self._tell_of_new_keys(last, program, "This run is of another call than the last, and")
             # Its tasks may take much memory.
             del last
         self._forget_last_run(identity, record, has_returned=has_returned)
         root_id = self._enqueue_root(call, identity, record)
         self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
-        return self._finish(root_id, record, progress)
+        return self._finish(root_id, record, program, progress)
 
     def _enqueue_root(self, call: Call[Any], identity: marks.Identity, record: Record) -> str:
         # The id of the root is the same in every run, so it cannot serve as its idempotency key.
@@ -269,9 +271,15 @@ class Session:
             say(line)
         try:
             hits = sum(task.skipped for task in completed)
-            return self._finish(root.id, going_on.record, progress, hits, not_taken_up)
+            return self._finish(
+                root.id, going_on.record, program, progress, hits=hits, not_taken_up=not_taken_up
+            )
         except (QueueStateError, TaskFailedError) as error:
-            note = messages.has_kept(plan=bool(last.parents) or last.has_spawned, results=bool(completed))
+            note = messages.has_kept(
+                plan=bool(last.parents) or last.has_spawned,
+                results=bool(completed),
+                would_repeat=not all(map(last.is_cached, completed)),
+            )
             if note and not not_taken_up:
                 error.add_note(note)
             raise
@@ -280,7 +288,9 @@ class Session:
         self,
         root_id: str,
         record: Record,
+        program: Program,
         progress: Progress,
+        *,
         hits: int = 0,
         not_taken_up: Sequence[str] = (),
     ) -> Any:
@@ -291,13 +301,14 @@ class Session:
         except KeyboardInterrupt:
             # A storage that fails may lack the last results.
             if not self._internals.is_storage_failing:
-                say(messages.WORK_IS_KEPT)
+                say(messages.stopped(self._internals.cut_short()))
             raise
         if record.carried:
             self._tell_of_dropped_calls(record.carried.forgotten)
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()):
-            Ending(self._this_run(), self._queue, self._messages, not_taken_up).report()
+            Ending(run := self._this_run(), self._queue, self._messages, not_taken_up).report()
+            self._tell_of_new_keys(run, program, "The next run")
         result = self._queue.result(root_id)
         self._internals.call_before_writes(None)
         self._internals.write(partial(marks.mark_returned, root_id=root_id))
@@ -312,6 +323,12 @@ class Session:
         if forgotten and (run := self._this_run()).has_made_all_calls:
             for line in lines_about(run, forgotten, self._messages):
                 say(line)
+
+    def _tell_of_new_keys(self, given_up: StoredRun, program: Program, successor: str) -> None:
+        from durable_queue._script.keys import users_of_keys
+
+        if tasks := users_of_keys(given_up, program):
+            say(messages.gets_new_keys(tasks, successor))
 
     def _work(self, tick: Tick) -> None:
         try:

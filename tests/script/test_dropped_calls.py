@@ -8,8 +8,11 @@ from durable_queue import TaskFailedError, run, task
 from durable_queue.encryption import Keys, new_key
 from tests.script import world
 
-DROPPED = "Beginning anew has dropped {} of send, which the root did not ask for again."
-ADVICE = "If the root has an effect of its own, such as emptying an inbox, give it rerun_interrupted=False."
+DROPPED = "Beginning anew has dropped at least {} of send, which the root did not ask for again."
+ADVICE = (
+    "That is fine if you have removed them. If the root has an effect of its own, such as emptying an inbox, "
+    "give it rerun_interrupted=False."
+)
 
 inbox = []
 

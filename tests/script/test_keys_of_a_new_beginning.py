@@ -4,8 +4,9 @@ from contextlib import nullcontext
 
 import pytest
 
-from durable_queue import TaskContext, TaskFailedError, run, task
+from durable_queue import BlockingQueue, TaskContext, TaskFailedError, run, task
 from durable_queue._script import session
+from durable_queue._script.record import record_in
 from durable_queue.encryption import Keys, new_key
 from tests.script import world
 
@@ -117,6 +118,82 @@ def test_a_run_that_goes_on_gives_out_only_the_keys_that_are_left(store):
     assert keys_of(store, "charge", "price") == [one]
     assert keys_of(store) == [one, two]
     assert world.calls.count("bill") == 2
+
+
+def test_a_call_that_had_not_started_passes_no_key_on(store):
+    """S30.17: the one payment that is left has to get the key which the service has seen."""
+    prices["cents"] = [price.bind(3).output, 1500]
+    started = keys_of(store, "charge", "price")
+    prices["cents"] = [1500]
+
+    assert keys_of(store) == started
+
+
+def test_the_key_of_a_call_that_has_completed_is_not_given_out_again(edited):
+    """S30.17: the payment of 5 completes in the second run, and that of 7 never does."""
+    script = """
+@task(cache_by=lambda cents: cents)
+def charge(cents: int) -> None:
+    world.calls.append(f"{cents} {TaskContext.current().idempotency_key}")
+    world.enter(str(cents))
+
+@task
+def f() -> list[None]:
+    return [charge.bind(5).output, charge.bind(7).output]
+"""
+    for broken in {"5", "7"}, {"7"}:
+        world.broken.update(broken)
+        with pytest.raises(TaskFailedError):
+            edited(script)
+        world.broken.clear()
+    # The keys that are left show only in the record, because the entry keeps the call from running.
+    with pytest.raises(TaskFailedError):
+        edited(script.replace("world.enter(str(cents))", "raise ValueError"))
+    with BlockingQueue(edited.storage) as queue:
+        [root] = [one for one in queue.get_tasks() if one.key == "run"]
+
+    seven = {call.split()[1] for call in world.calls if call.startswith("7 ")}
+    assert [set(keys) for keys in record_in(root).carried.keys.values()] == [seven]
+
+
+NEW_KEYS = "does not keep the idempotency key of 1 unfinished call of charge_once"
+
+
+@task
+def tolerant(function: str, key: str | None = None) -> int | None:
+    pays = {"charge_once": charge_once, "note": note}[function]
+    call = pays.bind(5) if pays is charge_once else pays.bind()
+    return call.options(idempotency_key=key).output_or(0)
+
+
+@pytest.mark.parametrize(
+    ("call", "is_said"),
+    [
+        (tolerant.bind("charge_once"), True),
+        (tolerant.bind("charge_once", "mine"), False),
+        (tolerant.bind("note"), False),
+    ],
+    ids=["payment", "own key", "no key"],
+)
+def test_a_run_that_returns_without_a_payment_says_that_its_key_is_lost(store, capsys, call, is_said):
+    """S30.19."""
+    world.broken.update(["charge", "note"])
+
+    run(call, store)
+
+    assert ("idempotency key" in (said := capsys.readouterr().err)) == is_said
+    assert (f"The next run {NEW_KEYS}" in said) == is_said
+
+
+def test_a_run_of_another_call_says_so_too(store, capsys):
+    """S30.19."""
+    keys_of(store, "charge", call=bill.bind("charge_once"))
+    keys_of(store, "charge", call=bill.bind("charge_once"))
+    assert "idempotency key" not in capsys.readouterr().err
+
+    keys_of(store, call=bill.bind("charge_once", None))
+
+    assert f"This run is of another call than the last, and {NEW_KEYS}" in capsys.readouterr().err
 
 
 def test_an_explicit_key_wins(store):
