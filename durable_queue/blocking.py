@@ -210,8 +210,7 @@ class BlockingQueue:
         """Start no more tasks, and wait for the running ones. `DurableQueue.stop` has the details.
 
         Args:
-            grace: how long to wait before running tasks are interrupted and go back into the queue. By default there is
-                no limit.
+            grace: how long to wait before running tasks are interrupted. By default there is no limit.
 
         Returns:
             The ids of the tasks that were interrupted.

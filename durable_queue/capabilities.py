@@ -54,7 +54,7 @@ class Capability(Flag):
     """It keeps `KeysInUse`, refuses new tasks that do not fit them, and has `rewrite_results`. Encryption works
     without it, but a wrong key is then noticed only for each task."""
     CACHE = auto()
-    """It keeps the results of functions with ``cache=True``: it has `get_entries` and `purge_entries`, and `apply`
+    """It keeps the results of cached functions: it has `get_entries` and `purge_entries`, and `apply`
     takes `SaveEntry`. Needs `ATOMIC`."""
 
 
@@ -96,7 +96,7 @@ class ForgetSteps:
 
 
 class CacheEntry(NamedTuple):
-    """A remembered result of a function with ``cache=True``. It belongs to no task.
+    """A remembered result of a cached function. It belongs to no task.
 
     Attributes:
         name: a digest of the function and its arguments; unique among the entries.

@@ -993,12 +993,13 @@ class DurableQueue:
         The task loses the deadline that `expires_in` or `expires_at` has set.
 
         A task that has never started keeps its `delay` or `run_at`. There is one exception: the task with this id
-        starts at once if it was cancelled by its id or by its group.
+        starts at once if it was cancelled by its id or by its group, unless a dependency had cancelled it before.
 
         Args:
             task_id: the id of the task.
             retry_policy: another retry policy for the task. By default the task keeps its policy.
             dependents: whether to also retry the tasks that failed or were cancelled because of this one, at any depth.
+                Those that you have cancelled since stay cancelled.
             fresh: whether to forget the task's finished steps and its children, so that all its work is done again.
                 Children without a key are cancelled.
             causes: whether to also retry the failed and cancelled tasks that keep this one from running, at any depth.
@@ -1067,7 +1068,7 @@ class DurableQueue:
             task_id: the id of any task that `retry` accepts.
             reason: a reason, instead of an id. The tasks that are now dead letters for this reason are retried in
                 batches, oldest first.
-            dependents: whether to also retry the tasks that ended because of these tasks, at any depth.
+            dependents: whether to also retry the tasks that ended because of these tasks, as in `retry`.
 
         Returns:
             How many tasks were retried. With `reason`, the result also says which tasks were skipped and why. A task is

@@ -32,10 +32,12 @@ def run(
 
     To begin anew is to forget the stored tasks and call the function again. Only the results of functions with
     `cache` or `cache_by` are kept. Once a run has returned its result, the next run begins anew. An unfinished run also
-    begins anew if both of these are true, and its unfinished calls then keep their idempotency keys:
+    begins anew if both of these are true:
 
     * Beginning anew would repeat no uncached work.
     * The run has cached calls, or the function of `call` has changed.
+
+    In that case a call without `cache` that had started keeps its idempotency key.
 
     Args:
         call: what ``function.bind(...)`` has returned.

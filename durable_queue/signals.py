@@ -342,8 +342,8 @@ def stop_on_signals(
 ) -> Stopping | BlockingStopping:
     """Stop a queue gracefully on Ctrl+C, SIGTERM or a closed terminal.
 
-    The first signal stops the queue: running handlers may end within the grace, then they are cancelled and their
-    tasks requeued; then the queue is closed, so that calls that wait for a task or an event end too, with
+    The first signal stops the queue: running handlers may end within the grace, then they are interrupted, as by
+    `DurableQueue.stop`; then the queue is closed, so that calls that wait for a task or an event end too, with
     QueueClosedError. The second signal ends the grace. The third, or the second after the grace, ends the process at
     once. Leaving the block waits for the stop and restores the previous signal handlers. A signal that is
     ignored, as under `nohup`, stays ignored. On Windows a closed console ends the process without a stop.

@@ -110,7 +110,8 @@ class TaskFailure:
         stack_trace: the traceback as text, or None.
         failed_at: the time of the failure, in UTC.
         attempt: how many attempts had begun.
-        cause_task_id: for a dependent ended by its policy, the task at the root of the cascade.
+        cause_task_id: for a dependent ended by its policy, the task at the root of the cascade. It stays when a caller
+            cancels that dependent too, and the kind then becomes "cancelled".
         kind: where it comes from; None if an earlier release wrote it or the storage drops it. Not compared.
     """
 

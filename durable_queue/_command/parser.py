@@ -325,7 +325,7 @@ class Parser:
         add = self._add(
             "work",
             "run an application's queue until a signal",
-            "Ctrl+C or SIGTERM lets running tasks end; a second signal requeues them.",
+            "Ctrl+C or SIGTERM lets running tasks end; a second signal interrupts them.",
             _WORK_EPILOG,
         ).add_argument
         add(

@@ -10,7 +10,7 @@ from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.loop.parts import Parts
-from durable_queue.errors import WAYS_BESIDE_CONSUMER, QueueInUseError
+from durable_queue.errors import QueueInUseError
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask
 
@@ -38,11 +38,9 @@ async def schedule_function(
             )
         except QueueInUseError as error:
             if not parts.options.standby:
-                # That advice is for a refused start.
-                in_use = str(error).removesuffix(f"; {WAYS_BESIDE_CONSUMER}")
                 raise QueueInUseError(
-                    f"{in_use}; a function cannot be sent there, so schedule a task"
-                ) from None
+                    "another queue consumes this storage; a function cannot be sent there, so schedule a task"
+                ) from error
         # Otherwise the schedule would repeat its last task after a take-over.
         parts.housekeeping.set_factory(rule.name, factory)
         if run := await scheduling.find(Transaction(parts.storage, parts.clock.now()), rule, expires_in):
