@@ -32,9 +32,11 @@ def keys_to_keep(run: StoredRun, earlier: KeptKeys) -> KeptKeys:
         call: left for call, keys in earlier.items() if (left := [key for key in keys if key not in spent])
     }
     for task in run.unfinished_effects():
-        # A task that has a key got it from the earlier ones, or from the user, who will give it again.
-        has_used_its_id = task.started_at is not None and task.idempotency_key is None
-        if has_used_its_id and (results := run.results_for(task)) is not None:
+        if (
+            task.started_at is not None
+            and _has_random_key(task)
+            and (results := run.results_for(task)) is not None
+        ):
             with suppress(PayloadError):
                 kept.setdefault(_call_of(task, results), []).append(task.id)
     return kept
@@ -51,7 +53,7 @@ def users_of_keys(run: StoredRun, program: Program) -> list[StoredTask]:
         for task in run.unfinished_effects()
         if program.reads_key(task.type)
         and task.started_at is not None
-        and (task.idempotency_key is None or task.idempotency_key in given)
+        and (_has_random_key(task) or task.idempotency_key in given)
     ]
 
 
@@ -73,7 +75,7 @@ class Keys:
         """Give each task that a transaction starts for the first time the next free key of an equal call."""
         for task_id in [task_id for task_id, _, event, _ in tx.journal if event is TaskStarted]:
             task = tx.records[task_id]
-            if task is None or task.status is not TaskStatus.RUNNING or task.idempotency_key is not None:
+            if task is None or task.status is not TaskStatus.RUNNING or not _has_random_key(task):
                 continue
             if task_id not in self._decided:
                 self._decided[task_id] = await self._take_key(tx, task)
@@ -87,6 +89,14 @@ class Keys:
             if free := self._free.get(_call_of(task, results)):
                 return free.popleft()
         return None
+
+
+def _has_random_key(task: StoredTask) -> bool:
+    """Whether the idempotency key of a task is an id that no later run would have.
+
+    Any other key was kept from an earlier run, or comes from the user's `idempotency_key` or `key`.
+    """
+    return task.idempotency_key is None and task.key is None
 
 
 def _call_of(task: StoredTask, results: Results) -> str:

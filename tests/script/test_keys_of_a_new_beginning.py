@@ -196,6 +196,21 @@ def test_a_run_of_another_call_says_so_too(store, capsys):
     assert f"This run is of another call than the last, and {NEW_KEYS}" in capsys.readouterr().err
 
 
+@task
+def bill_rows() -> list[int]:
+    rows = enumerate(prices["cents"])
+    return [price.bind(2).output, *(charge.bind(one).options(key=f"row {n}").output for n, one in rows)]
+
+
+def test_the_id_of_a_call_with_a_key_is_not_passed_on(store):
+    """S30.17: a row is inserted, so the call that takes its place has that id, and two payments would share it."""
+    prices["cents"] = [5]
+    keys_of(store, "charge", call=bill_rows.bind())
+    prices["cents"] = [7, 5]
+
+    assert len({key for _, key, _ in keys_of(store, call=bill_rows.bind())}) == 2
+
+
 def test_an_explicit_key_wins(store):
     """S30.17."""
     keys_of(store, "charge")
