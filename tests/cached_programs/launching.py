@@ -57,13 +57,17 @@ def launch(script, environment, *, is_process):
     traces = script.parent / probe.TRACES
     for file in traces.iterdir():
         file.unlink()
-    if is_process:
-        answer, stderr = _run_as_process(script, environment)
-    else:
-        stdout, stderr = run_here(script, environment)
-        answer = json.loads(stdout)
+    answer, stderr = run_script(script, environment, is_process=is_process)
     trace = [line.split() for file in traces.iterdir() for line in file.read_text().splitlines()]
     return Run(*answer, stderr, trace)
+
+
+def run_script(script, environment, *, is_process):
+    """Return the ending and the result that a script has printed, and its stderr."""
+    if is_process:
+        return _run_as_process(script, environment)
+    stdout, stderr = run_here(script, environment)
+    return json.loads(stdout), stderr
 
 
 def _run_as_process(script, environment):

@@ -46,16 +46,16 @@ class Report(NamedTuple):
     text: str
 
 
-def find_differences(seeds, mix):
+def find_differences(seeds, mix, kind_of_story=None):
     """Return a report for each story that goes wrong, and the counts of what has happened in all of them."""
     reports, counts = [], Counter()
     for seed in seeds:
         with tempfile.TemporaryDirectory() as folder:
-            story = Story(seed, Path(folder).resolve(), counts, mix)
+            story = (kind_of_story or Story)(seed, Path(folder).resolve(), counts, mix)
             try:
                 story.play()
             except DifferenceError as error:
-                files = [f"--- {name}\n{text}" for name, text in story.program.files().items()]
+                files = [f"--- {name}\n{text}" for name, text in story.files().items()]
                 reports.append(Report(error.kind, "\n".join([f"seed {seed}: {error}", *story.told, *files])))
     return reports, counts
 
@@ -79,6 +79,9 @@ class Story:
         self.told, self.tasks, self.done, self.root_outline = [], {}, {}, {}
         self._is_unfinished = False
         self._last_option, self._last_versions, self._inputs, self._plan = None, None, [], None
+
+    def files(self):
+        return self.program.files()
 
     def play(self):
         for name in "ab":

@@ -4,14 +4,20 @@ The seeds are chosen for what happens in their stories. Each test checks that th
 generator may call for other seeds.
 """
 
+import os
+from collections import deque
+from types import SimpleNamespace
+
 import pytest
 
+from tests.cached_programs.billing import laws
+from tests.cached_programs.billing.stories import BillingStory
 from tests.cached_programs.stories import Mix, find_differences
 
 
-def play(seed, mix):
+def play(seed, mix, kind_of_story=None):
     """Return the names of what has happened in a story, which must not go wrong."""
-    reports, counts = find_differences([seed], mix)
+    reports, counts = find_differences([seed], mix, kind_of_story)
     assert not reports, reports[0].text
     return set(+counts)
 
@@ -113,5 +119,54 @@ def test_a_sabotaged_library_is_found(monkeypatch, name, replacement, seed, kind
     monkeypatch.setattr(f"durable_queue.{name}", replacement)
 
     reports, _counts = find_differences([seed], Mix(runs=4))
+
+    assert [one.kind for one in reports] == [kind]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "happenings"),
+    [
+        (4, {"kept keys of equal payments", "fresh runs after unfinished ones"}),
+        (5, {"kept keys of settle", "kept keys of bill", "hits"}),
+        (11, {"keys that were kept twice", "explicit keys"}),
+    ],
+    ids=["equal payments", "cache_by", "several new beginnings"],
+)
+def test_no_mail_is_sent_twice_and_no_payment_gets_a_second_key(seed, happenings):
+    """S29.21, S30.17: answers get lost, and the script is edited between its runs."""
+    assert play(seed, Mix(runs=5), BillingStory) >= happenings
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.name != "posix", reason="a process cannot send itself Ctrl+C")
+def test_mails_and_keys_outlast_a_kill_and_ctrl_c():
+    """S29.21, S29.22, S30.17."""
+    happenings = {"endings by kill", "endings by Ctrl+C", "hits", "kept keys of charge"}
+
+    assert play(0, Mix(runs=5, processes=0.15), BillingStory) >= happenings
+
+
+class _Endless(deque):
+    def popleft(self):
+        return self[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "replacement", "seed", "kind"),
+    [
+        ("_engine.caching.by_value.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
+        ("_engine.caching.by_value.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
+        ("_script.carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
+        ("_script.keys.deque", _Endless, 4, laws.SHARED_KEY),
+        ("_script.session.os", SimpleNamespace(urandom=bytes), 1, laws.OLD_KEY),
+    ],
+    ids=["no hits", "one value", "no kept keys", "one key for equal calls", "one key for each root"],
+)
+def test_a_library_that_repeats_or_drops_an_effect_is_found(monkeypatch, name, replacement, seed, kind):
+    monkeypatch.setattr(f"durable_queue.{name}", replacement)
+
+    reports, _counts = find_differences([seed], Mix(runs=5), BillingStory)
 
     assert [one.kind for one in reports] == [kind]
