@@ -171,8 +171,10 @@ def trees(stage: Stage) -> bool:
 
 
 def scripts(stage: Stage) -> bool:
-    """Kill five runs of a script with cached functions at each write."""
-    return stage.command(sys.executable, "-m", "tests.torture.script_sweep")
+    """Kill five runs of a script with cached functions at each write, and three of one that pays and sends mails."""
+    python = sys.executable, "-m"
+    has_passed = stage.command(*python, "tests.torture.script_sweep")
+    return stage.command(*python, "tests.torture.script_payments_sweep") and has_passed
 
 
 def rotation_of_keys(stage: Stage) -> bool:

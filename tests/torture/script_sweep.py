@@ -7,13 +7,14 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from importlib import import_module
 from itertools import count
 from pathlib import Path
+from typing import Any, NamedTuple
 
-from durable_queue import StoredTask, TaskFailedError, TaskStatus, run
+from durable_queue import Call, StoredTask, TaskFailedError, TaskStatus, run
 from durable_queue._script.marks import RETURNED, mark_of
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.torture import script
@@ -36,8 +37,23 @@ def expect(what: str, found: object, expected: object) -> None:
         raise FindingError(f"{what}: {found!r} instead of {expected!r}")
 
 
+class Ending(NamedTuple):
+    """What a process has done.
+
+    Attributes:
+        result: None if the run has not returned.
+        calls: the lines that its functions have noted, in their order.
+        said: its output, without the line of a run that goes on.
+    """
+
+    is_killed: bool
+    result: Any
+    calls: list[str]
+    said: list[str]
+
+
 class Workplace:
-    """The working directory of the script. It keeps its path, because a run and the cache are known by that.
+    """The working directory of a script. It keeps its path, because a run and the cache are known by that.
 
     Args:
         folder: where it is made, beside its saved state and the copies of its storage.
@@ -49,8 +65,8 @@ class Workplace:
         self._work, self._saved = folder / "work", folder / "saved"
         self._work.mkdir(parents=True)
 
-    def edit(self, act: Act) -> None:
-        for name, text in act.edits.items():
+    def edit(self, edits: Mapping[str, str | None]) -> None:
+        for name, text in edits.items():
             if text is None:
                 (self._work / name).unlink()
             else:
@@ -69,20 +85,28 @@ class Workplace:
         expect("the faults of the file", found.faults, [])
         return found.stored
 
-    def play(self, act: Act, calls: set[str], kill: Kill | None = None) -> bool:
-        """Run the script, which must make these calls, or some of them before a kill; return whether it was killed."""
+    def run(self, root: Call[Any], kill: Kill | None) -> Ending:
+        """Run a script in a process of its own."""
         output, result, noted = self._folder / "output.txt", self._work / "result", self._work / script.CALLS
         noted.write_text("")
         result.write_text("null")
-        status = os.waitstatus_to_exitcode(os.waitpid(fork(output, self._script, Death(kill)), 0)[1])
+        status = os.waitstatus_to_exitcode(os.waitpid(fork(output, self._script, root, Death(kill)), 0)[1])
         said = [line for line in output.read_text().splitlines() if not line.startswith("Continuing the run")]
-        expect("the output", said, [])
-        made = sorted(noted.read_text().splitlines())
-        if kill and status == -signal.SIGKILL:
+        is_killed = kill is not None and status == -signal.SIGKILL
+        if not is_killed:
+            expect(f"the exit status after {said}", status, 0)
+        returned = None if is_killed else json.loads(result.read_text())
+        return Ending(is_killed, returned, noted.read_text().splitlines(), said)
+
+    def play(self, act: Act, calls: set[str], kill: Kill | None = None) -> bool:
+        """Run `script`, which must make these calls, or some of them before a kill; return whether it was killed."""
+        ending = self.run(script.root.bind("root"), kill)
+        expect("the output", ending.said, [])
+        made = sorted(ending.calls)
+        if ending.is_killed:
             expect("the calls before the kill", made, sorted(calls.intersection(made)))
             return True
-        expect("the exit status", status, 0)
-        expect("the result", json.loads(result.read_text()), act.result)
+        expect("the result", ending.result, act.result)
         expect("the calls", made, sorted(calls))
         for source in self._work.glob("?.in"):
             if (text := source.read_text()) != script.CORRUPT:
@@ -90,13 +114,13 @@ class Workplace:
                 expect(target.name, target.exists() and target.read_text(), text.upper())
         return False
 
-    def _script(self, death: Death) -> None:
+    def _script(self, root: Call[Any], death: Death) -> None:
         signal.alarm(LONGEST)
         os.chdir(self._work)
         death.watch()
         storage = SqliteQueueStorage("run.db", synchronous="NORMAL")
         with suppress(TaskFailedError):
-            result = run(script.root.bind("root"), storage, max_concurrent_tasks=self._slots)
+            result = run(root, storage, max_concurrent_tasks=self._slots)
             Path("result").write_text(json.dumps(result))
 
 
@@ -137,7 +161,7 @@ def kills_of(place: Workplace, act: Act, following: Act | None, every: int) -> I
         place.stored()
         # An entry that the kill has lost or left stale shows only in the next run.
         if following:
-            place.edit(following)
+            place.edit(following.edits)
             place.play(following, following.calls)
         place.restore()
 
@@ -150,7 +174,7 @@ def sweep(folder: Path, slots: int, every: int) -> dict[str, int]:
     """
     place, acts, kills = Workplace(folder, slots), list(STORY.values()), {}
     for name, act, following in zip(STORY, acts, [*acts[1:], None], strict=True):
-        place.edit(act)
+        place.edit(act.edits)
         tried = []
         try:
             tried.extend(kills_of(place, act, following, every))
@@ -160,9 +184,9 @@ def sweep(folder: Path, slots: int, every: int) -> dict[str, int]:
     return kills
 
 
-def main() -> int:
-    """Sweep the story with each number of slots."""
-    parser = argparse.ArgumentParser(prog="python -m tests.torture.script_sweep", description=__doc__)
+def main(sweep: Callable[[Path, int, int], dict[str, int]], promise: str) -> int:
+    """Sweep a story with each number of slots, and say that a promise has held."""
+    parser = argparse.ArgumentParser(description=sys.modules[sweep.__module__].__doc__)
     parser.add_argument("--slots", type=int, action="append", help=f"each of {SLOTS} by default")
     parser.add_argument("--every", type=int, default=1, help="kill only at every so many writes")
     parser.add_argument("--folder", type=Path, help="where the files go; those of a failed run stay there")
@@ -177,10 +201,10 @@ def main() -> int:
         print(error, f"FAILED; the files are in {folder}", sep="\n")
         return 1
     shutil.rmtree(folder)
-    told = ", ".join(f"{name} {sum(kills[name] for kills in sweeps)}" for name in STORY)
-    print(f"the plain result and no completed call repeated after each kill: {told}")
+    told = ", ".join(f"{name} {sum(kills[name] for kills in sweeps)}" for name in sweeps[0])
+    print(f"{promise} after each kill: {told}")
     return 0
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sweep, "the plain result and no completed call repeated"))
