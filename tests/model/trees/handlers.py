@@ -55,7 +55,7 @@ class Handlers:
 
         self.functions = {False: work}
         if program.has_cache:
-            self.functions[True] = cached_function(self)
+            self.functions[True] = cached_function(self, has_cache_by=program.has_cache_by)
 
     def call(self, name: str, making: str = "", made: dict | None = None):
         """Return a call with its inputs.

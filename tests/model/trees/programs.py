@@ -40,7 +40,7 @@ class Node:
         is_broken: whether its handler always fails.
         when_cancelled: whether its handler "goes on", "raises" or "gives up" by returning None.
         lingers: whether its handler takes one more step to end after its coroutine was cancelled.
-        is_cached: whether its function has ``cache=True``.
+        is_cached: whether its function has ``cache=True`` or `cache_by`.
         has_entry: whether such a call was made once before the story, so that it is a hit.
     """
 
@@ -75,10 +75,15 @@ class Node:
 
 @dataclass(frozen=True)
 class Program:
-    """Calls by name, and the names of those that a story may enqueue."""
+    """Calls by name, and the names of those that a story may enqueue.
+
+    Attributes:
+        has_cache_by: whether the function of the cached calls has `cache_by`, or else ``cache=True``.
+    """
 
     nodes: dict[str, Node]
     roots: tuple[str, ...]
+    has_cache_by: bool = False
 
     def __str__(self) -> str:
         return "\n".join(
@@ -115,7 +120,7 @@ class Program:
         for name, node in nodes.items():
             if node.deduplication_key:
                 nodes[name] = replace(node, is_cached=nodes[node.deduplication_key].is_cached)
-        return replace(self, nodes=nodes)
+        return replace(self, nodes=nodes, has_cache_by=dice.random() < 0.5)
 
     def below(self, names: Iterable[str], *, spawns: bool = False) -> set[str]:
         """Return these calls and all that they need, or also spawn, at any depth."""

@@ -24,11 +24,12 @@ def test_trees_give_what_their_plain_calls_give(database, seeds):
 
 
 def test_trees_with_cached_calls_give_what_their_plain_calls_give():
-    """S29.1: a hit waits for holds and turns as a handler does, and no cancelled tree has one."""
+    """S29.1, S29.21: a hit waits for holds and turns as a handler does, and no cancelled tree has one."""
     outcomes = [tell(draw_story(seed, is_cached=True), memory) for seed in range(60, 75)]
 
     assert [str(outcome) for outcome in outcomes if outcome.broken] == []
-    assert any("is a hit" in str(outcome) for outcome in outcomes)
+    with_hits = [outcome.story.program for outcome in outcomes if "is a hit" in str(outcome)]
+    assert {program.has_cache_by for program in with_hits} == {False, True}
 
 
 def test_no_cleanup_starts_while_its_job_works():
