@@ -56,7 +56,8 @@ def beginning_anew(reason: str) -> str:
 
 def calls_are_repeated(tasks: Sequence[StoredTask], adjective: str) -> str:
     """Return the clause that beginning anew would repeat some calls."""
-    return f"{describe_count(len(tasks), f'{adjective} call')} of {_functions_of(tasks)} would be repeated"
+    functions = listed(list(dict.fromkeys(task.type for task in tasks)))
+    return f"{describe_count(len(tasks), f'{adjective} call')} of {functions} would be repeated"
 
 
 def next_run_repeats(tasks: Sequence[StoredTask]) -> str:
@@ -67,11 +68,11 @@ def next_run_repeats(tasks: Sequence[StoredTask]) -> str:
     )
 
 
-def gets_new_keys(tasks: Sequence[StoredTask], run: str) -> str:
-    """Return the line about calls that may have had their effect, and whose idempotency keys are given up."""
-    calls = f"{describe_count(len(tasks), 'unfinished call')} of {_functions_of(tasks)}"
+def keys_are_given_up(function: str, count: int) -> str:
+    """Return the line about calls that may have had their effect, and whose idempotency keys no call will get."""
     return visible(
-        f"{run} does not keep the idempotency key of {calls}, so a service may repeat an effect such as a payment. "
+        f"{describe_count(count, 'call')} of {function} had started and not completed, and no later call gets the same "
+        "idempotency key. Check whether the effect has happened, because a service cannot recognise a repeat. "
         "For a key that lasts, make one from the arguments."
     )
 
@@ -80,10 +81,6 @@ def stopped(repeated: Sequence[str]) -> str:
     """Return the last line after Ctrl+C, given the functions whose calls it has cut short."""
     again = f" It repeats the interrupted calls of {listed(repeated)}." if repeated else ""
     return visible(f"Stopped. The finished work is kept for the next run.{again}")
-
-
-def _functions_of(tasks: Sequence[StoredTask]) -> str:
-    return listed(list(dict.fromkeys(task.type for task in tasks)))
 
 
 def has_kept(*, plan: bool, results: bool, would_repeat: bool) -> str | None:

@@ -25,7 +25,7 @@ from durable_queue._script.internals import Internals, ScriptQueue
 from durable_queue._script.messages import Messages, say
 from durable_queue._script.program import Program
 from durable_queue._script.progress import Progress, Tick, showing
-from durable_queue._script.record import Forgotten, Record
+from durable_queue._script.record import Record
 from durable_queue._script.recording import Recorder
 from durable_queue._script.storages import storage_for
 from durable_queue._script.stored_run import StoredRun, has_finished
@@ -149,7 +149,7 @@ class Session:
 
             record.carried = carried_from(last, identity, self._messages)
             if record.carried is None:
-                self._tell_of_new_keys(last, program, "This run is of another call than the last, and")
+                _tell_of_lost_keys(last, program)
             # Its tasks may take much memory.
             del last
         self._forget_last_run(identity, record, has_returned=has_returned)
@@ -303,32 +303,24 @@ class Session:
             if not self._internals.is_storage_failing:
                 say(messages.stopped(self._internals.cut_short()))
             raise
-        if record.carried:
-            self._tell_of_dropped_calls(record.carried.forgotten)
         counts = self._queue.counts()
-        if counts[TaskStatus.COMPLETED] < sum(counts.values()):
-            Ending(run := self._this_run(), self._queue, self._messages, not_taken_up).report()
-            self._tell_of_new_keys(run, program, "The next run")
+        if counts[TaskStatus.COMPLETED] < sum(counts.values()) or record.carried:
+            self._report(record, program, not_taken_up)
         result = self._queue.result(root_id)
         self._internals.call_before_writes(None)
         self._internals.write(partial(marks.mark_returned, root_id=root_id))
         return result
 
-    def _this_run(self) -> StoredRun:
-        return StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
+    def _report(self, record: Record, program: Program, not_taken_up: Sequence[str]) -> None:
+        """Say what has been dropped and what has failed; raise if the run has no result."""
+        run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
+        if record.carried and run.has_made_all_calls:
+            from durable_queue._script.dropped import lines_about
 
-    def _tell_of_dropped_calls(self, forgotten: dict[str, Forgotten]) -> None:
-        from durable_queue._script.dropped import lines_about
-
-        if forgotten and (run := self._this_run()).has_made_all_calls:
-            for line in lines_about(run, forgotten, self._messages):
+            for line in lines_about(run, record.carried.forgotten, self._messages):
                 say(line)
-
-    def _tell_of_new_keys(self, given_up: StoredRun, program: Program, successor: str) -> None:
-        from durable_queue._script.keys import users_of_keys
-
-        if tasks := users_of_keys(given_up, program):
-            say(messages.gets_new_keys(tasks, successor))
+        Ending(run, self._queue, self._messages, not_taken_up).report()
+        _tell_of_lost_keys(run, program)
 
     def _work(self, tick: Tick) -> None:
         try:
@@ -352,3 +344,12 @@ class Session:
         if not self._has_explained_wait and task.hand_off_reference is None:
             self._has_explained_wait = True
             say(explanation_of(task, self._queue))
+
+
+def _tell_of_lost_keys(run: StoredRun, program: Program) -> None:
+    """Name the functions that use their idempotency keys, if some of those keys end with a run."""
+    from durable_queue._script.keys import count_open_keys
+
+    for function, count in count_open_keys(run).items():
+        if program.reads_key(function):
+            say(messages.keys_are_given_up(function, count))

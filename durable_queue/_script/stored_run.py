@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from functools import cached_property
 
@@ -130,6 +131,11 @@ class StoredRun:
         """Return the other failures."""
         fatal = {task.id for task in self.fatal_failures()}
         return [task for task in self.tasks.values() if _has_own_failure(task) and task.id not in fatal]
+
+    def parameters_of(self, task: StoredTask) -> AbstractSet[str]:
+        """Return the names of the parameters that the function of a task has now; none if it is not registered."""
+        found = self._registry.types.get(task.type)
+        return found.signature.parameters.keys() if found and found.signature else frozenset()
 
     def results_for(self, task: StoredTask) -> Results | None:
         """Return the results that a task takes as arguments, as far as they are there; None if one was deleted."""

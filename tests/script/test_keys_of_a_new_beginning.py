@@ -153,10 +153,12 @@ def f() -> list[None]:
         [root] = [one for one in queue.get_tasks() if one.key == "run"]
 
     seven = {call.split()[1] for call in world.calls if call.startswith("7 ")}
-    assert [set(keys) for keys in record_in(root).carried.keys.values()] == [seven]
+    assert [set(keys) for keys in record_in(root).carried.keys["charge"].values()] == [seven]
 
 
-NEW_KEYS = "does not keep the idempotency key of 1 unfinished call of charge_once"
+NEW_KEYS = (
+    "1 call of charge_once had started and not completed, and no later call gets the same idempotency key"
+)
 
 
 @task
@@ -182,7 +184,45 @@ def test_a_run_that_returns_without_a_payment_says_that_its_key_is_lost(store, c
     run(call, store)
 
     assert ("idempotency key" in (said := capsys.readouterr().err)) == is_said
-    assert (f"The next run {NEW_KEYS}" in said) == is_said
+    assert (NEW_KEYS in said) == is_said
+
+
+@pytest.mark.parametrize(("cents", "is_said"), [(5, False), (7, True)])
+def test_a_run_says_so_if_no_call_has_taken_a_kept_key(store, capsys, cents, is_said):
+    """S30.19."""
+    prices["cents"] = [5]
+    keys_of(store, "charge", call=bill.bind("charge_once"))
+    prices["cents"] = [cents]
+
+    keys_of(store, call=bill.bind("charge_once"))
+
+    assert (NEW_KEYS in capsys.readouterr().err) == is_said
+
+
+TRANSFERS = """
+@task
+def transfer({0}: str, {1}: str) -> None:
+    world.calls.append(({0}, {1}, TaskContext.current().idempotency_key))
+    raise ConnectionError
+
+@task
+def f() -> list[None]:
+    return [transfer.bind(*pair).output for pair in {2!r}]
+"""
+
+
+def test_a_renamed_parameter_keeps_the_key_and_swapped_values_do_not(edited):
+    """S30.17: each edit is also one of the root, so that the run begins anew."""
+    for names, pairs in [
+        (("source", "target"), [("ada", "bob")]),
+        (("source", "target"), [("bob", "ada"), ("eve", "joe")]),
+        (("payer", "beneficiary"), [("eve", "joe")]),
+    ]:
+        with pytest.raises(TaskFailedError):
+            edited(TRANSFERS.format(*names, pairs))
+
+    first, swapped, second, renamed = world.calls
+    assert (first[2] != swapped[2], renamed) == (True, second)
 
 
 def test_a_run_of_another_call_says_so_too(store, capsys):
@@ -193,7 +233,7 @@ def test_a_run_of_another_call_says_so_too(store, capsys):
 
     keys_of(store, call=bill.bind("charge_once", None))
 
-    assert f"This run is of another call than the last, and {NEW_KEYS}" in capsys.readouterr().err
+    assert NEW_KEYS in capsys.readouterr().err
 
 
 @task
