@@ -55,11 +55,11 @@ class Assignments:
         functions: the method and all that it may call.
 
     Attributes:
-        names: those attributes, except counters and those that are filled on first use.
+        names: those attributes, except counters, working state, and those that are filled on first use.
     """
 
     def __init__(self, instance: object, functions: Iterable[FunctionType]) -> None:
-        self.names = set() if instance is None else _assigned_by(functions)
+        self.names = set() if instance is None else _assigned_by(functions, instance)
         self._instance = instance
         self._before = {name: attributes_of(instance).get(name) for name in self.names}
         self._with_data: set[str] = set()
@@ -84,29 +84,35 @@ def _is_data(value: object) -> bool:
     )
 
 
-def _assigned_by(functions: Iterable[FunctionType]) -> set[str]:
+def _assigned_by(functions: Iterable[FunctionType], instance: object) -> set[str]:
     assigned: set[str] = set()
+    needed: set[str] = set()
     tested: set[str] = set()
     for function in functions:
         if function.__name__ not in CONSTRUCTORS:
             for code in nested_in(function.__code__):
-                _read(code, assigned, tested)
-    return assigned - tested
+                needed |= _read(code, assigned, tested)
+    # Such as the time of the last request or a token, which serve only the calls that do run.
+    working_state = {name for name in needed if is_a(attributes_of(instance).get(name), (str, int, float))}
+    return assigned - tested - working_state
 
 
-def _read(code: CodeType, assigned: set[str], tested: set[str]) -> None:
+def _read(code: CodeType, assigned: set[str], tested: set[str]) -> set[str]:
     """Add the attributes of ``self`` that some code assigns without having read them, and those that it tests.
 
     A counter is read before it is assigned. An attribute that is filled on first use is tested, perhaps by a caller.
+
+    Returns:
+        The attributes that the code reads and does not assign.
     """
-    instructions, read = instructions_of(code), set()
+    instructions, read, own = instructions_of(code), set[str](), set[str]()
     for index, one in enumerate(instructions[:-2]):
         operation, name = unfused(one)[-1]
         if name != "self" or not operation.startswith(("LOAD_FAST", "LOAD_DEREF")):
             continue
         use, after = instructions[index + 1 : index + 3]
         if use.opname == "STORE_ATTR" and use.argval not in read:
-            assigned.add(use.argval)
+            own.add(use.argval)
         elif use.opname in LOADS_ATTRIBUTE:
             read.add(use.argval)
             if after.opcode in JUMPS or after.opname == "TO_BOOL":
@@ -114,3 +120,5 @@ def _read(code: CodeType, assigned: set[str], tested: set[str]) -> None:
         elif use.opname == "LOAD_CONST" and type(use.argval) is str:
             # As in `hasattr(self, "table")`.
             tested.add(use.argval)
+    assigned |= own
+    return read - own

@@ -44,7 +44,8 @@ class BlindSpots(NamedTuple):
         attributes: those of them that are attributes of a method's instance.
         modules: the user's modules that it imports in a function, or uses as values.
         in_namespaces: the user's modules that it names through a folder without ``__init__.py``.
-        file_names: the paths that the strings in its code and its variables may stand for, each with what to call it.
+        file_names: the strings in its code and its variables that may name a file, each with what to call it.
+        joined_names: the same for the paths that such a string gives together with a folder.
     """
 
     values: list[str]
@@ -52,6 +53,7 @@ class BlindSpots(NamedTuple):
     modules: list[str]
     in_namespaces: list[str]
     file_names: dict[str, str]
+    joined_names: dict[str, str]
 
 
 def blind_spots_of(parts: Parts, reach: Reach) -> BlindSpots:
@@ -66,7 +68,7 @@ def blind_spots_of(parts: Parts, reach: Reach) -> BlindSpots:
     modules += [name for name in inside if name.startswith(".") or scope.would_import(name)]
     hidden = {name for function in reach.functions for name in _behind_namespaces(function, scope)}
     return BlindSpots(
-        list(opaque), attributes, sorted(set(modules)), sorted(hidden), file_names_in(read, reach)
+        list(opaque), attributes, sorted(set(modules)), sorted(hidden), *file_names_in(read, reach)
     )
 
 

@@ -73,7 +73,7 @@ class Code:
             logger.debug("the cache cannot search the globals of a function", exc_info=True)
             # Its files may have changed, so no other digest is to equal this one.
             self.digest = os.urandom(16).hex()
-            self.blind_spots, self.settings = BlindSpots([], [], [], [], {}), Settings((), parts)
+            self.blind_spots, self.settings = BlindSpots([], [], [], [], {}, {}), Settings((), parts)
             self.assignments = Assignments(None, ())
 
     @cached_property

@@ -39,11 +39,13 @@ class Notes(NamedTuple):
         has_file_name: whether a `str` among the arguments names a file; None if that has not been checked.
         annotation: the return annotation that would have kept the value, which has become plain JSON; or None.
         attributes: those to which a method has assigned plain data.
+        joined_names: the strings that have named a file in another folder, which was there before and is unchanged.
     """
 
     has_file_name: bool | None = None
     annotation: str | None = None
     attributes: Sequence[str] = ()
+    joined_names: Sequence[str] = ()
 
 
 _NO_NOTES = Notes()
@@ -130,9 +132,9 @@ def _json_of(result: Result) -> str:
 def _notes_in(text: str) -> Notes:
     """Read what follows `_NOTES`. A later release may add fields."""
     notes = Notes(**{name: value for name, value in json.loads("{" + text).items() if name in Notes._fields})
-    if not all(type(one) is str for one in [notes.annotation or "", *notes.attributes]):
+    if not all(type(one) is str for one in [notes.annotation or "", *notes.attributes, *notes.joined_names]):
         raise ValueError
-    return notes._replace(attributes=tuple(notes.attributes))
+    return notes._replace(attributes=tuple(notes.attributes), joined_names=tuple(notes.joined_names))
 
 
 def _result_of_0_4_0(

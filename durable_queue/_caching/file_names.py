@@ -29,10 +29,13 @@ _FILE_NAME = re.compile(r".*\w(\.[A-Za-z]\w{0,7}|/[\w-]+)")
 """Has a suffix or a folder. Each call looks for these files in each folder, so a sentence with a dot must not fit."""
 
 
-def file_names_in(variables: Iterable[Part], reach: Reach) -> dict[str, str]:
+def file_names_in(variables: Iterable[Part], reach: Reach) -> tuple[dict[str, str], dict[str, str]]:
     """Return the paths that the strings of some code may stand for, each with what to call its string.
 
     A file that does not exist is among them, because a call may create it.
+
+    Returns:
+        The strings that are paths as they stand, and those that are joined to a folder.
     """
     texts = {part.variable.value: part.name for part in variables if type(part.variable.value) is str}
     for function in reach.functions:
@@ -45,12 +48,13 @@ def file_names_in(variables: Iterable[Part], reach: Reach) -> dict[str, str]:
     # Each call looks for these files, so an address or a sentence with a slash is dropped here.
     in_working_directory = (text for text in texts if looks_like_file_name(text) and _has_folder(text))
     found = {text: texts[text] for text in islice(in_working_directory, _MOST_FILES)}
+    joined = {}
     # The working directory may have been deleted.
     with suppress(OSError, ValueError):
         elsewhere = dict(_in_other_folders(texts, modules, reach))
         paths = sorted(elsewhere, key=lambda path: not os.path.isfile(path))[:_MOST_FILES]
-        found = {path: elsewhere[path] for path in paths} | found
-    return found
+        joined = {path: elsewhere[path] for path in paths if path not in found}
+    return found, joined
 
 
 def _in_other_folders(

@@ -52,7 +52,8 @@ class State:
         inputs: see `Result`.
         code: see `Result`.
         paths: each `Path` that the code reads from globals, with the name of its variable.
-        file_names: see `BlindSpots`.
+        joined_names: see `BlindSpots`.
+        file_names: those of `BlindSpots`, together with `joined_names`.
     """
 
     def __init__(
@@ -66,7 +67,11 @@ class State:
         self.code = _shortened({name: digest for name, digest in parts.items() if name not in self.inputs})
         self.digest = _digest([str(version), function.digest, *sorted(code.digest for code in classes)])
         self.paths = {path: name for code in codes for path, name in code.paths.items()}
-        self.file_names = {text: name for code in codes for text, name in code.blind_spots.file_names.items()}
+        spots = [code.blind_spots for code in codes]
+        self.joined_names = {path: name for one in spots for path, name in one.joined_names.items()}
+        self.file_names = self.joined_names | {
+            text: name for one in spots for text, name in one.file_names.items()
+        }
 
     @cached_property
     def _earlier(self) -> list[EarlierCode]:

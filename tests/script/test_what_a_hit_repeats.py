@@ -119,6 +119,8 @@ class Api:
 class Tool:
     def __init__(self):
         self.kept, self.count, self.seen, self.is_busy = None, 0, [], False
+    def wait(self):
+        return self.count + 1
     def load(self):
         self.kept = [1]
     @task(cache={cache})
@@ -138,7 +140,13 @@ def run_twice(edited, statement, cache="True"):
 
 @pytest.mark.parametrize("cache", ["True", "'arguments', version=1"])
 @pytest.mark.parametrize(
-    "statement", ["self.kept = {1: 2}; len(self.kept)", "self.kept, _ = Row(1), 2", "self.load()"]
+    "statement",
+    [
+        "self.kept = {1: 2}; len(self.kept)",
+        "self.kept, _ = Row(1), 2",
+        "self.load()",
+        "self.load(); len(self.kept)",
+    ],
 )
 def test_data_that_a_method_sets_on_its_instance(edited, statement, cache):
     """S29.15."""
@@ -159,6 +167,7 @@ def test_data_that_a_method_sets_on_its_instance(edited, statement, cache):
         "if not hasattr(self, 'new'): self.new = 1",
         "self.is_busy = True; self.is_busy = False",
         "Tool().load()",
+        "self.wait(); self.count = 7",
     ],
 )
 def test_a_counter_a_client_and_what_is_filled_on_first_use_get_no_warning(edited, statement):
@@ -173,3 +182,16 @@ def test_a_corrected_method_gets_no_warning_for_its_old_result(edited):
     hit = edited(TOOL.format(statement="pass", cache="'arguments'"), "Tool().f.bind()")
 
     assert hit[1:] == (0, [], [])
+
+
+def test_a_file_that_the_call_writes_into_a_new_folder_gets_no_warning(edited):
+    """S29.14: neither does it on a result of an earlier release, which has no note about it either."""
+    source = """
+@task(cache=True)
+def f() -> int:
+    os.makedirs("logs", exist_ok=True)
+    with open(os.path.join("logs", "calls.log"), "a") as log:
+        return log.write("called")
+"""
+
+    assert [edited(source).warnings for _ in range(2)] == [[], []]

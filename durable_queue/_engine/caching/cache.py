@@ -26,7 +26,7 @@ from durable_queue._engine.caching import folders, sentences
 from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
 from durable_queue._engine.caching.drift import Degree, Drift, Ran
-from durable_queue._engine.caching.reports import Reports, notes_of
+from durable_queue._engine.caching.reports import Reports
 from durable_queue._engine.caching.turns import AnyCall, Turns
 from durable_queue._engine.caching.upgrading import upgraded, with_files_by_role
 from durable_queue._engine.faults import Faults
@@ -230,7 +230,7 @@ class Cache:
                 result_text=outcome.result_text,
                 result_facts=outcome.result_facts,
                 has_read_metadata=ran.has_read_metadata,
-                notes=notes_of(call, ran.value, has_file_name=has_file_name),
+                notes=self._reports.notes_of(call, ran.value, watch.files, has_file_name=has_file_name),
             )
             self._reports.used(call, result, watch.before)
             self._attach_entry(

@@ -26,13 +26,6 @@ _MOST_RETURNED_FILES = 10_000
 """How many returned files are remembered. A queue may run for months."""
 
 
-def notes_of(call: CachedCall, value: object, *, has_file_name: bool | None) -> Notes:
-    """Return what to store with the value that a call has returned."""
-    becomes_json = is_anything(call.task_type.returns) and first_non_json(value) is not None
-    annotation = type_name(annotation_for(value)) if becomes_json else None
-    return Notes(has_file_name, annotation, call.state.codes[0].assignments.with_data())
-
-
 class Reports:
     """The lines and warnings of one start of a queue.
 
@@ -104,6 +97,17 @@ class Reports:
         """Return the strings of a call that has been looked up, as `Watch` takes them."""
         return {text: text in self._named_files.get(call.state, ()) for text in call.state.file_names}
 
+    def notes_of(
+        self, call: CachedCall, value: object, files: Result, *, has_file_name: bool | None
+    ) -> Notes:
+        """Return what to store with the value that a call has returned, given the files that the call has touched."""
+        becomes_json = is_anything(call.task_type.returns) and first_non_json(value) is not None
+        annotation = type_name(annotation_for(value)) if becomes_json else None
+        joined = call.state.joined_names
+        unchanged = (one for one in self._named_files.get(call.state, ()) if one not in files.changed_texts)
+        names = tuple(dict.fromkeys(joined[path] for path in unchanged if path in joined))
+        return Notes(has_file_name, annotation, call.state.codes[0].assignments.with_data(), names)
+
     def used(self, call: CachedCall, result: Result, before: Sequence[FileState] | None = None) -> None:
         """Warn of what a result does not cover.
 
@@ -121,7 +125,11 @@ class Reports:
             compared = {one.resolved for one in [*result.own_files, *result.global_files]}
             texts = [text for text, file in named.items() if file.resolved not in compared]
             texts = [text for text in texts if not (text in result.changed_texts or self._is_program(text))]
-            if names := [state.file_names[text] for text in texts]:
+            # Without a note, the call may have written the file, which is then no input.
+            unknown = {
+                path for path, name in state.joined_names.items() if name not in result.notes.joined_names
+            }
+            if names := [state.file_names[text] for text in texts if text not in unknown]:
                 warn(sentences.files_are_not_compared(list(dict.fromkeys(names))))
         if result.changed_paths and state.does_code_decide:
             names = [state.paths.get(path, "a global") for path in result.changed_paths]
