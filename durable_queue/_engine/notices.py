@@ -240,7 +240,7 @@ CLOCK_STANDS_STILL = Notice(
 ZONE_IS_LOST = Notice(
     "time zone",
     "a datetime in the arguments or the result of {} arrives in UTC, where its hour or its date may differ; "
-    "convert it first with .astimezone(UTC) if only the instant matters, or pass its time zone too and convert it back",
+    "convert it first with .astimezone(UTC). If the local time matters, also pass its time zone and convert it back",
 )
 
 NO_RETRIES = Notice(

@@ -19,7 +19,7 @@ from durable_queue._script.record import Carried, Record, record_in
 from durable_queue._script.stored_run import StoredRun
 from durable_queue._util import json_text
 from durable_queue.events import TaskEnqueued
-from durable_queue.tasks import StoredTask, TaskStatus, effect_key
+from durable_queue.tasks import StoredTask, TaskStatus
 
 _PLACEHOLDER = "durable_queue.new_beginning"
 """The id and the type of the placeholder."""
@@ -31,10 +31,8 @@ def carried_from(last: StoredRun, identity: marks.Identity, messages: Messages) 
     if holder is None or marks.identity_in(holder) != identity:
         return None
     record = record_in(holder)
-    earlier = record.carried if record and record.carried else Carried(effect_key(holder), {}, {})
-    return Carried(
-        earlier.root_key, keys_to_keep(last, earlier.keys), calls_to_forget(last, earlier.forgotten, messages)
-    )
+    earlier = record.carried if record and record.carried else Carried({}, {})
+    return Carried(keys_to_keep(last, earlier.keys), calls_to_forget(last, earlier.forgotten, messages))
 
 
 async def replace_by_placeholder(

@@ -9,6 +9,7 @@ from contextlib import suppress
 from pathlib import PurePath
 
 from durable_queue._engine.caching.sentences import listed
+from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry import Registry
 from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
 from durable_queue._script.marks import ROOT_KEY
@@ -19,6 +20,13 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 TO_BEGIN_ANEW = "To begin anew, pass fresh=True."
 TO_REPEAT_THEM = "To begin anew and repeat them, pass fresh=True."
+
+ROOT_KEY_IS_CONSTANT = Notice(
+    "key of the root",
+    "{} uses its idempotency key, but the root of run has the same key in every run and with any arguments, so a "
+    "service may take a new effect for a repeat; give the call its own key with .options(idempotency_key=...), or "
+    "move the effect into a task that the root returns",
+)
 
 
 def say(text: str) -> None:

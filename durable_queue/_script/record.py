@@ -42,12 +42,10 @@ class Carried(NamedTuple):
     """What a run has taken over from the unfinished runs of the same call that were there before it.
 
     Attributes:
-        root_key: the idempotency key of the root.
-        keys: those of the other calls that had started and not completed.
+        keys: the idempotency keys of the calls that had started and not completed.
         forgotten: by function.
     """
 
-    root_key: str
     keys: KeptKeys
     forgotten: dict[str, Forgotten]
 
@@ -121,10 +119,8 @@ def record_in(root: StoredTask) -> Record | None:
         record.functions = {name: FunctionRecord(**function) for name, function in data["functions"].items()}
         record.files = data["files"]
         if carried := data.get("carried"):
-            root_key, keys, forgotten = carried
-            record.carried = Carried(
-                root_key, keys, {name: Forgotten(*one) for name, one in forgotten.items()}
-            )
+            keys, forgotten = carried
+            record.carried = Carried(keys, {name: Forgotten(*one) for name, one in forgotten.items()})
     except (KeyError, TypeError, ValueError):
         return None
     return record

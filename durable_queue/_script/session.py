@@ -8,7 +8,6 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -140,6 +139,9 @@ class Session:
         self._check_before_start()
         self._start()
         program = Program(self._registry)
+        root_type = self._registry.of(call)
+        if program.reads_key(root_type.name) and call.enqueue_options.get("idempotency_key") is None:
+            root_type.notices.warn(messages.ROOT_KEY_IS_CONSTANT)
         has_returned = self._has_last_run_returned()
         record = program.new_record()
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
@@ -147,25 +149,16 @@ class Session:
                 return self._go_on(going_on, program, call, progress)
             from durable_queue._script.carrying import carried_from
 
-            record.carried = carried_from(last, identity, self._messages)
-            if record.carried is None:
+            if (carried := carried_from(last, identity, self._messages)) is None:
                 _tell_of_lost_keys(last, program)
+            elif carried.keys or carried.forgotten:
+                record.carried = carried
             # Its tasks may take much memory.
             del last
         self._forget_last_run(identity, record, has_returned=has_returned)
-        root_id = self._enqueue_root(call, identity, record)
+        root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
         self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
         return self._finish(root_id, record, program, progress)
-
-    def _enqueue_root(self, call: Call[Any], identity: marks.Identity, record: Record) -> str:
-        # The id of the root is the same in every run, so it cannot serve as its idempotency key.
-        key = record.carried.root_key if record.carried else os.urandom(16).hex()
-        return self._queue.enqueue(
-            call,
-            key=marks.ROOT_KEY,
-            metadata={marks.ENTRY: marks.mark_for(identity)},
-            idempotency_key=call.enqueue_options.get("idempotency_key") or key,
-        )
 
     def _add_to_writes(self, recorder: Recorder, record: Record, tasks: Collection[StoredTask]) -> None:
         """Have each write keep the record up to date, and give out the idempotency keys that the record has."""

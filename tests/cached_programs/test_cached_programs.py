@@ -6,7 +6,6 @@ generator may call for other seeds.
 
 import os
 from collections import deque
-from types import SimpleNamespace
 
 import pytest
 
@@ -128,7 +127,7 @@ def test_a_sabotaged_library_is_found(monkeypatch, name, replacement, seed, kind
     ("seed", "happenings"),
     [
         (4, {"kept keys of equal payments", "fresh runs after unfinished ones"}),
-        (5, {"kept keys of settle", "kept keys of bill", "hits"}),
+        (5, {"kept keys of settle", "hits"}),
         (11, {"keys that were kept twice", "explicit keys"}),
     ],
     ids=["equal payments", "cache_by", "several new beginnings"],
@@ -160,9 +159,14 @@ class _Endless(deque):
         ("_engine.caching.by_value.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
         ("_script.carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
         ("_script.keys.deque", _Endless, 4, laws.SHARED_KEY),
-        ("_script.session.os", SimpleNamespace(urandom=bytes), 1, laws.OLD_KEY),
+        (
+            "_engine.attempts.context.effect_key",
+            lambda task: f"{task.sequence} {task.payload_text}",
+            1,
+            laws.OLD_KEY,
+        ),
     ],
-    ids=["no hits", "one value", "no kept keys", "one key for equal calls", "one key for each root"],
+    ids=["no hits", "one value", "no kept keys", "one key for equal calls", "the same keys in each run"],
 )
 def test_a_library_that_repeats_or_drops_an_effect_is_found(monkeypatch, name, replacement, seed, kind):
     monkeypatch.setattr(f"durable_queue.{name}", replacement)

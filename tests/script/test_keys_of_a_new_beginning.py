@@ -5,7 +5,6 @@ from contextlib import nullcontext
 import pytest
 
 from durable_queue import BlockingQueue, TaskContext, TaskFailedError, run, task
-from durable_queue._script import session
 from durable_queue._script.record import record_in
 from durable_queue.encryption import Keys, new_key
 from tests.script import world
@@ -278,19 +277,20 @@ def test_a_cached_call_gets_a_new_key(store):
     assert first[1] != again[1]
 
 
-@pytest.mark.parametrize("root", [charge, quote])
-def test_the_root_keeps_its_key_by_the_same_rules(store, root):
-    """S30.17: although its id is the same in every run."""
-    call = root.bind(price.bind(1).output)
-    first = keys_of(store, "charge", call=call)
+def test_the_root_has_one_key_in_every_run_and_is_warned_of_that(store, caplog):
+    """S30.20: programs rely on that key, so it stays."""
+    runs = [(charge.bind(5), {}), (charge.bind(7), {}), (charge.bind(7), {"fresh": True})]
 
-    assert keys_of(store, "charge", call=call) == first
-    after_fresh = keys_of(store, "charge", call=call, fresh=True)
-    assert keys_of(store, call=call) == after_fresh
-    others = [*keys_of(store, call=root.bind(7)), *keys_of(store, call=charge.bind(7))]
-    assert len({key for _, key, _ in [*first, *after_fresh, *others]}) == 4
-    explicit = charge.bind(7).options(idempotency_key="mine")
-    assert keys_of(store, call=explicit)[0][1] == "mine"
+    assert len({keys_of(store, call=call, **options)[0][1] for call, options in runs}) == 1
+    assert caplog.text.count("'charge' uses its idempotency key, but the root of run has the same key") == 3
+
+
+def test_a_root_with_its_own_key_or_with_a_payment_as_its_child_gets_no_warning(store, caplog):
+    """S30.20."""
+    assert keys_of(store, call=charge.bind(7).options(idempotency_key="mine"))[0][1] == "mine"
+    keys_of(store)
+
+    assert caplog.messages == []
 
 
 def test_the_keys_outlast_a_crash_between_the_old_run_and_the_new(store, monkeypatch):
@@ -298,11 +298,11 @@ def test_the_keys_outlast_a_crash_between_the_old_run_and_the_new(store, monkeyp
     encryption = Keys([new_key()])
     first = keys_of(store, "charge", encryption=encryption)
 
-    def crash(*_):
+    def crash(*_, **__):
         raise SystemExit
 
     with monkeypatch.context() as patched:
-        patched.setattr(session.Session, "_enqueue_root", crash)
+        patched.setattr("durable_queue._script.internals.ScriptQueue.enqueue", crash)
         for _ in range(2):
             with pytest.raises(SystemExit):
                 run(bill.bind(), store, encryption=encryption)

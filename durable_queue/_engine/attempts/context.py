@@ -54,7 +54,7 @@ class TaskContext:
         attempt: the number of this attempt, counted from 1.
         max_attempts: how many attempts the task may have in all.
         idempotency_key: a string that is the same in every attempt. Pass it to services that recognise a repeated
-            request. It is the task's id, unless the task was enqueued with this option or `run` has given it a key.
+            request. It is the task's id, unless the task was enqueued with this option or `run` has passed a key on.
         deduplication_key: the task's deduplication key, or None.
     """
 

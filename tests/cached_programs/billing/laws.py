@@ -82,8 +82,9 @@ class Keys:
         key, call = entry.key, (entry.function, entry.who, entry.values)
         is_repeat = key in self._senders
         require(self._senders.setdefault(key, entry.task_id) == entry.task_id, SHARED_KEY, entry)
-        if entry.is_explicit:
-            self._counts["explicit keys"] += 1
+        # The root has the same key in every run (S30.20).
+        if entry.is_explicit or entry.function == ROOT:
+            self._counts["explicit keys"] += entry.is_explicit
             return
         require(key not in self._of_earlier_series, OLD_KEY, entry)
         # Calls with one value of `cache_by` are one payment, so they may share a key whatever else differs.
@@ -99,9 +100,8 @@ class Keys:
     def _count(self, entry, *, equal_calls):
         if (beginnings := self._beginnings_with[entry.key]) > 1:
             self._counts[f"kept keys of {entry.function}"] += 1
-            if entry.function != ROOT:
-                self._counts["keys that were kept twice"] += beginnings > 2
-                self._counts["kept keys of equal payments"] += equal_calls > 1
+            self._counts["keys that were kept twice"] += beginnings > 2
+            self._counts["kept keys of equal payments"] += equal_calls > 1
 
 
 def check_returned(plan, result, ledger, receipts):
