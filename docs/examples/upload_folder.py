@@ -41,7 +41,12 @@ def pack(task: Pack, _: TaskContext) -> None:
 
 def send(task: Send, _: TaskContext) -> None:
     # A crash can repeat the request, which is harmless with PUT.
-    urlopen(Request(task.url, task.archive.read_bytes(), method="PUT"), timeout=30).close()
+    try:
+        urlopen(Request(task.url, task.archive.read_bytes(), method="PUT"), timeout=30).close()
+    except HTTPError as error:
+        # It holds the open response.
+        error.close()
+        raise
 
 
 def is_temporary(error: BaseException) -> bool:

@@ -41,6 +41,11 @@ def is_same_instant_in_utc(plain, got):
     return type(plain) is type(got) is datetime and got == plain and got.tzinfo == UTC
 
 
+def may_have_another_date_in_utc(program):
+    """The log warns of such a datetime. Only one of those that are drawn has an offset."""
+    return "T04:05+05:45" in program.body
+
+
 def is_of_declared_class(plain, got, value):
     """A value of another class was drawn for this one. Their contents are still compared."""
     given, declared = type(plain).__name__, type(got).__name__
@@ -198,6 +203,9 @@ def _differences(program, plain, queued, encrypted):
                 and not _is_about_declared_type(warning, program)
             ):
                 yield "a warning about annotations without a reason", warning
+        elif "arrives in UTC" in warning:
+            if named and not may_have_another_date_in_utc(program):
+                yield "a warning about time zones without a reason", warning
         elif named and not any(record.last_failure for record in queued.records):
             yield "another warning", warning
 
