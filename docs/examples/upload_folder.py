@@ -41,12 +41,7 @@ def pack(task: Pack, _: TaskContext) -> None:
 
 def send(task: Send, _: TaskContext) -> None:
     # A crash can repeat the request, which is harmless with PUT.
-    try:
-        urlopen(Request(task.url, task.archive.read_bytes(), method="PUT"), timeout=30).close()
-    except HTTPError as error:
-        # It holds the open response.
-        error.close()
-        raise
+    urlopen(Request(task.url, task.archive.read_bytes(), method="PUT"), timeout=30).close()
 
 
 def is_temporary(error: BaseException) -> bool:

@@ -103,7 +103,11 @@ def once(files):
 
 @twice_without_warnings(
     "upload_folder.py",
-    expected=[r"task '\w+' of type '(send' failed .*: HTTPError|pack' failed .*: \w+Error) at .*"],
+    expected=[
+        r"task '\w+' of type '(send' failed .*: HTTPError|pack' failed .*: \w+Error) at .*",
+        # Python 3.14 has this hidden warning for each refusal that urlopen raises.
+        r"(?s).*ResourceWarning: Implicitly cleaning up <HTTPError .*",
+    ],
 )
 def test_the_report_names_what_failed_and_the_next_run_sends_only_that(tmp_path, serve, upload):
     first, second = serve(), serve()
