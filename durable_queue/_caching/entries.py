@@ -40,12 +40,13 @@ class Notes(NamedTuple):
         annotation: the return annotation that would have kept the value, which has become plain JSON; or None.
         attributes: those to which a method has assigned plain data.
         joined_names: the strings that have named a file in another folder, which was there before and is unchanged.
+            None if the code has no such strings, or if an earlier release has stored the result.
     """
 
     has_file_name: bool | None = None
     annotation: str | None = None
     attributes: Sequence[str] = ()
-    joined_names: Sequence[str] = ()
+    joined_names: Sequence[str] | None = None
 
 
 _NO_NOTES = Notes()
@@ -124,7 +125,8 @@ def results_in(text: str) -> list[Result]:
 def _json_of(result: Result) -> str:
     fields = {name: value for name, value in zip(result._fields, result, strict=True) if value}
     if fields.pop("notes") != _NO_NOTES:
-        known = {name: value for name, value in result.notes._asdict().items() if value not in (None, ())}
+        defaults = Notes._field_defaults
+        known = {name: value for name, value in result.notes._asdict().items() if value != defaults[name]}
         fields["changed_texts"] = [*result.changed_texts, _NOTES + _encode(known)[1:]]
     return _encode(fields)
 
@@ -132,9 +134,11 @@ def _json_of(result: Result) -> str:
 def _notes_in(text: str) -> Notes:
     """Read what follows `_NOTES`. A later release may add fields."""
     notes = Notes(**{name: value for name, value in json.loads("{" + text).items() if name in Notes._fields})
-    if not all(type(one) is str for one in [notes.annotation or "", *notes.attributes, *notes.joined_names]):
+    if not all(
+        type(one) is str for one in [notes.annotation or "", *notes.attributes, *(notes.joined_names or ())]
+    ):
         raise ValueError
-    return notes._replace(attributes=tuple(notes.attributes), joined_names=tuple(notes.joined_names))
+    return notes._replace(attributes=tuple(notes.attributes))
 
 
 def _result_of_0_4_0(

@@ -1,6 +1,8 @@
 """Some things show only while a function runs. The run that takes its old result needs those warnings too."""
 
 import json
+import os
+import time
 from pathlib import Path
 
 import pytest
@@ -185,7 +187,7 @@ def test_a_corrected_method_gets_no_warning_for_its_old_result(edited):
 
 
 def test_a_file_that_the_call_writes_into_a_new_folder_gets_no_warning(edited):
-    """S29.14: neither does it on a result of an earlier release, which has no note about it either."""
+    """S29.14: not even after a later call has added to it."""
     source = """
 @task(cache=True)
 def f() -> int:
@@ -194,4 +196,21 @@ def f() -> int:
         return log.write("called")
 """
 
-    assert [edited(source).warnings for _ in range(2)] == [[], []]
+    first = edited(source)
+    os.utime("logs/calls.log", (time.time() + 60,) * 2)
+
+    assert (first.warnings, edited(source).warnings) == ([], [])
+
+
+def test_an_entry_of_0_5_0_warns_of_a_file_in_a_folder_once_that_is_edited(edited):
+    """S29.14."""
+    Path("prompts").mkdir()
+    Path("prompts/ask.txt").write_text("old")
+    source = function("Path('prompts', 'ask.txt').read_text()")
+    edited(source)
+    drop_notes(edited.storage)
+    assert edited(source).warnings == []
+
+    os.utime("prompts/ask.txt", (time.time() + 60,) * 2)
+
+    assert has_only(edited(source), "'ask.txt'")

@@ -106,7 +106,12 @@ class Reports:
         joined = call.state.joined_names
         unchanged = (one for one in self._named_files.get(call.state, ()) if one not in files.changed_texts)
         names = tuple(dict.fromkeys(joined[path] for path in unchanged if path in joined))
-        return Notes(has_file_name, annotation, call.state.codes[0].assignments.with_data(), names)
+        return Notes(
+            has_file_name,
+            annotation,
+            call.state.codes[0].assignments.with_data(),
+            names if call.state.file_names else None,
+        )
 
     def used(self, call: CachedCall, result: Result, before: Sequence[FileState] | None = None) -> None:
         """Warn of what a result does not cover.
@@ -125,11 +130,9 @@ class Reports:
             compared = {one.resolved for one in [*result.own_files, *result.global_files]}
             texts = [text for text, file in named.items() if file.resolved not in compared]
             texts = [text for text in texts if not (text in result.changed_texts or self._is_program(text))]
-            # Without a note, the call may have written the file, which is then no input.
-            unknown = {
-                path for path, name in state.joined_names.items() if name not in result.notes.joined_names
-            }
-            if names := [state.file_names[text] for text in texts if text not in unknown]:
+            if names := [
+                state.file_names[text] for text in texts if _may_be_input(named[text], call, result)
+            ]:
                 warn(sentences.files_are_not_compared(list(dict.fromkeys(names))))
         if result.changed_paths and state.does_code_decide:
             names = [state.paths.get(path, "a global") for path in result.changed_paths]
@@ -153,6 +156,16 @@ class Reports:
         self._returned[file.resolved] = file, call.task_type, call.name
         if len(self._returned) > _MOST_RETURNED_FILES:
             del self._returned[next(iter(self._returned))]
+
+
+def _may_be_input(file: FileState, call: CachedCall, result: Result) -> bool:
+    """Whether a call may have read a file that its code names, rather than written it."""
+    if (name := call.state.joined_names.get(file.path)) is None:
+        return True
+    if result.notes.joined_names is not None:
+        return name in result.notes.joined_names
+    # Earlier releases have not watched this file, so only a later change tells that the result may be out of date.
+    return call.stored_at is not None and (file.modified or 0) / 1e9 > call.stored_at.timestamp()
 
 
 def _warn_of_notes(call: CachedCall, result: Result) -> None:
