@@ -50,7 +50,8 @@ class Ledger:
         }
         expect("the keys of each call", {name: len(own) for name, own in self._keys.items() if own}, expected)
         expect("the number of different keys", len(keys), sum(expected.values()))
-        self._keys_of_returned_runs |= keys
+        # The root has the same key in every run (S30.20).
+        self._keys_of_returned_runs |= keys - self._keys[ROOT]
         self._keys = {name: set() for name in CALLS}
 
 

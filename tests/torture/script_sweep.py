@@ -144,7 +144,8 @@ def calls_left(act: Act, start: Stored, killed: Stored) -> set[str]:
     changed = [one for one in killed.values() if one != start.get(one.id)]
     if any(mark_of(one) == RETURNED for one in changed):
         return UNCACHED
-    done = {one.payload["name"] for one in changed if one.status is TaskStatus.COMPLETED}
+    # The placeholder between two runs has no name.
+    done = {one.payload.get("name") for one in changed if one.status is TaskStatus.COMPLETED}
     # A run with cached calls begins anew, unless an uncached task has completed.
     return act.calls - done - ({"root"} if done & UNCACHED else set())
 
