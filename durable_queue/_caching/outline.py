@@ -64,6 +64,11 @@ class Outline(BoundedParts):
         return self._loads.words
 
     @property
+    def attributes(self) -> set[str]:
+        """The attributes among `words`."""
+        return self._loads.attributes
+
+    @property
     def paths(self) -> set[str]:
         """Each `Path` in its variables, apart from those in long collections."""
         return {str(one) for part in self.found for one in part.objects if is_a(one, Path)}

@@ -193,12 +193,14 @@ class Internals:
         return bool(done)
 
     def cut_short(self) -> list[str]:
-        """Return the types of the calls that a stop has interrupted or still waits for, and that will be repeated."""
+        """Return the types of the calls that a stop has interrupted or still waits for, if they can run again."""
         slots = self._engine.slots
-        tasks = [one.task for one in list(slots.attempts.values()) if one.is_running]
+        running = [one.task for one in list(slots.attempts.values()) if one.is_running]
+        types = {task.type for task in running if not self.registry.interruption_of(task).uses_attempt}
         with suppress(QueueClosedError, StorageError):
-            tasks += filter(None, map(self._queue.get_task, list(slots.interrupted)))
-        return sorted({task.type for task in tasks if not self.registry.interruption_of(task).uses_attempt})
+            interrupted = filter(None, map(self._queue.get_task, list(slots.interrupted)))
+            types.update(task.type for task in interrupted if not task.status.is_terminal)
+        return sorted(types)
 
     def notice_ctrl_c(self) -> None:
         """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 from collections import deque
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from hashlib import blake2b
 from typing import Any
@@ -28,21 +28,26 @@ from durable_queue.tasks import StoredTask, TaskStatus
 def keys_to_keep(run: StoredRun, earlier: KeptKeys) -> KeptKeys:
     """Return the keys of the calls that have started and not completed, after those that the run was given itself."""
     kept: KeptKeys = {}
-
-    def keep(function: str, call: str, key: str) -> None:
-        kept.setdefault(function, {}).setdefault(call, []).append(key)
-
-    spent = {task.idempotency_key for task in run.completed()}
+    holders = {task.idempotency_key: task for task in run.tasks.values()}
     for function, calls in earlier.items():
-        for call, key in ((call, key) for call, keys in calls.items() for key in keys if key not in spent):
-            keep(function, call, key)
+        for call, key in ((call, key) for call, keys in calls.items() for key in keys):
+            if (holder := holders.get(key)) is None or holder.status is not TaskStatus.COMPLETED:
+                # A parameter may have been renamed since the key was first kept.
+                present = (holder and _call_of(holder, run)) or call
+                kept.setdefault(function, {}).setdefault(present, []).append(key)
     for task in run.unfinished_effects():
-        if task.started_at and _has_random_key(task) and (results := run.results_for(task)) is not None:
-            with suppress(PayloadError):
-                values = _values_of(task, results)
-                is_renamed = not values.keys() <= run.parameters_of(task)
-                keep(task.type, _digest_without_names(values) if is_renamed else _digest(values), task.id)
+        if task.started_at and _has_random_key(task) and (own := _call_of(task, run)):
+            kept.setdefault(task.type, {}).setdefault(own, []).append(task.id)
     return kept
+
+
+def _call_of(task: StoredTask, run: StoredRun) -> str | None:
+    """Return `_fingerprint` for a task of the last run; None if its values cannot be read any more."""
+    if (results := run.results_for(task)) is not None:
+        with suppress(PayloadError):
+            values = _values_of(task, results)
+            return _fingerprint(values, sorted(values.keys() & run.parameters_of(task)))
+    return None
 
 
 def count_open_keys(run: StoredRun) -> dict[str, int]:
@@ -66,6 +71,11 @@ class Keys:
             function: {call: deque(key for key in keys if key not in taken) for call, keys in calls.items()}
             for function, calls in kept.items()
         }
+        # The most names first, so that a call which is equal in all its names takes its own key.
+        self._names = {
+            function: sorted(set(map(_names_in, calls)), key=lambda names: (-len(names), names))
+            for function, calls in kept.items()
+        }
         # Each task is decided once. Its first start may be written twice, and no later attempt may change its key.
         self._decided: dict[str, str | None] = {one.id: None for one in tasks if one.started_at is not None}
 
@@ -84,9 +94,11 @@ class Keys:
         # The attempt of the task reports these errors.
         with suppress(DecryptionError, MemoryError, PayloadError, TaskNotFoundError):
             values = _values_of(task, await argument_results(tx, task) if task.takes_outputs else {})
-            calls = self._free[task.type]
-            if free := calls.get(_digest(values)) or calls.get(_digest_without_names(values)):
-                return free.popleft()
+            for names in self._names[task.type]:
+                if values.keys() >= set(names) and (
+                    free := self._free[task.type].get(_fingerprint(values, names))
+                ):
+                    return free.popleft()
         return None
 
 
@@ -106,10 +118,16 @@ def _values_of(task: StoredTask, results: Results) -> dict[str, Any]:
     return values
 
 
-def _digest(value: object) -> str:
-    return blake2b(json.dumps(value, sort_keys=True).encode(), digest_size=12).hexdigest()
+def _fingerprint(values: dict[str, Any], names: Sequence[str]) -> str:
+    """Return a digest of some arguments, followed by the names that count in it.
+
+    The other parameters have been renamed. A record does not have their order, so only their values count.
+    """
+    named = [values[name] for name in names]
+    others = sorted(json.dumps(value, sort_keys=True) for name, value in values.items() if name not in names)
+    text = json.dumps([named, others], sort_keys=True)
+    return " ".join([blake2b(text.encode(), digest_size=12).hexdigest(), *names])
 
 
-def _digest_without_names(values: dict[str, Any]) -> str:
-    """Return the digest for a call whose parameters have been renamed since. A record does not have their order."""
-    return _digest(sorted(map(_digest, values.values())))
+def _names_in(fingerprint: str) -> tuple[str, ...]:
+    return tuple(fingerprint.split()[1:])

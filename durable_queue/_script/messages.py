@@ -87,7 +87,7 @@ def keys_are_given_up(function: str, count: int) -> str:
 
 def stopped(repeated: Sequence[str]) -> str:
     """Return the last line after Ctrl+C, given the functions whose calls it has cut short."""
-    again = f" It repeats the interrupted calls of {listed(repeated)}." if repeated else ""
+    again = f" That run may repeat the interrupted calls of {listed(repeated)}." if repeated else ""
     return visible(f"Stopped. The finished work is kept for the next run.{again}")
 
 

@@ -63,7 +63,9 @@ class Program:
     def reads_key(self, function: str) -> bool:
         """Whether the code of a function or of its helpers asks the context for an idempotency key."""
         outline = self.outlines.get(function)
-        return outline is not None and not outline.words.isdisjoint({"idempotency_key", "step_key"})
+        if outline is None or "TaskContext" not in outline.words:
+            return False
+        return not outline.attributes.isdisjoint({"idempotency_key", "step_key"})
 
     def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
         """Return, by id, the new retry policy of each task whose function has declared another than it does now."""

@@ -23,7 +23,7 @@ _LARGE_FILE = 8_000_000
 """The size in bytes from which a file is compared by its size and its time, and is not read."""
 
 KeptKeys: TypeAlias = dict[str, dict[str, list[str]]]
-"""By function and by a digest of its values, the idempotency keys of the equal calls, in their order."""
+"""By function and by a fingerprint of its values, the idempotency keys of the equal calls, in their order."""
 
 
 class Forgotten(NamedTuple):

@@ -224,6 +224,44 @@ def test_a_renamed_parameter_keeps_the_key_and_swapped_values_do_not(edited):
     assert (first[2] != swapped[2], renamed) == (True, second)
 
 
+def test_a_parameter_that_keeps_its_name_still_tells_calls_apart(edited):
+    """S30.17: also if the key has been kept once before."""
+    for names, pairs in [
+        (("source", "target"), [("ada", "bob")]),
+        (("source", "target"), [("ada", "bob"), ("eve", "joe")]),
+        (("payer", "target"), [("bob", "ada"), ("ada", "bob")]),
+    ]:
+        with pytest.raises(TaskFailedError):
+            edited(TRANSFERS.format(*names, pairs))
+
+    first, *_, swapped, renamed = world.calls
+    assert (first[2] != swapped[2], renamed) == (True, first)
+
+
+def test_a_key_of_the_users_own_gets_no_line_or_warning(edited):
+    """S30.19, S30.20."""
+    source = """
+@dataclasses.dataclass
+class Order:
+    idempotency_key: str
+
+def idempotency_key(order):
+    return order.idempotency_key
+
+@task
+def charge(order: Order) -> None:
+    raise ConnectionError(idempotency_key(order))
+
+@task
+def f() -> None:
+    return charge.bind(Order(idempotency_key(Order("a")))).output_or(None)
+"""
+
+    said = edited(source)
+
+    assert "idempotency key" not in str(said.lines + said.warnings)
+
+
 def test_a_run_of_another_call_says_so_too(store, capsys):
     """S30.19."""
     keys_of(store, "charge", call=bill.bind("charge_once"))

@@ -144,7 +144,7 @@ def test_a_second_ctrl_c_does_not_wait(name, runs_again):
         assert "Waiting" in process.stderr.readline()
         process.send_signal(signal.SIGINT)
         said = process.stderr.read()
-        assert (said.count("Traceback"), "It repeats the interrupted calls of" in said) == (1, runs_again)
+        assert (said.count("Traceback"), "may repeat the interrupted calls of" in said) == (1, runs_again)
         assert process.wait() == -signal.SIGINT
     assert (finish(name).returncode == 0, len(calls())) == (runs_again, 1 + runs_again)
 
