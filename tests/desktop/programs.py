@@ -13,11 +13,13 @@ DEADLINE = 40
 
 
 class Program:
+    driver = "tests.desktop.driver"
+
     def __init__(self, toolkit, folder, *urls, **environment):
         path = os.pathsep.join([str(ROOT), str(ROOT / "docs" / "examples"), os.environ.get("PYTHONPATH", "")])
         environment |= {"PYTHONPATH": path, "QT_QPA_PLATFORM": "offscreen", "no_proxy": "*"}
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "tests.desktop.driver", toolkit, *urls],
+            [sys.executable, "-m", self.driver, toolkit, *urls],
             cwd=folder,
             env=os.environ | environment,
             stdin=subprocess.PIPE,
