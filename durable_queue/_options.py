@@ -1,7 +1,7 @@
 """The options of `enqueue`, and the fields of the record that they set.
 
-An option is declared in one of the bases of `EnqueueOptions`, and `fields_of` checks it. `DurableQueue.enqueue`
-documents it.
+An option that sets a field is declared in one of the bases of `EnqueueOptions`, and `fields_of` checks it.
+`DurableQueue.enqueue` documents it.
 
 Classes are named through the package, which loads them on first use: defining a task function must not load attrs.
 """
@@ -71,7 +71,24 @@ class NodeOptions(_CommonOptions, total=False):
 
 
 class EnqueueOptions(SharedOptions, NodeOptions, total=False):
-    """Every option of `enqueue`."""
+    """The options of `enqueue` that a call, a spawn and an enqueuer take too."""
+
+
+class QueueEnqueueOptions(EnqueueOptions, total=False):
+    """Every option of `enqueue`. Only a queue can change a stored task, and so only a queue takes these two."""
+
+    replace: bool | None
+    max_delay: Duration | None
+
+
+def wants_to_replace(options: Mapping[str, Any]) -> bool:
+    """Check `replace`, and that `max_delay` comes only with it. Return whether the call replaces."""
+    check_kind(options.get("replace"), bool, "replace", "True or False")
+    if options.get("max_delay") is not None and not options.get("replace"):
+        raise ValueError(
+            "max_delay limits how long replacing calls put a task off; pass replace=True, or use delay"
+        )
+    return bool(options.get("replace"))
 
 
 def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
@@ -101,6 +118,11 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
 
 def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: bool = False) -> dict[str, Any]:
     """Return a copy of the options, checked by name against a TypedDict."""
+    if allowed is not QueueEnqueueOptions and ("replace" in options or "max_delay" in options):
+        raise TypeError(
+            "replace and max_delay change a stored task, so only a queue's enqueue takes them; "
+            "write queue.enqueue(call, deduplication_key=..., replace=True)"
+        )
     check_option_names(options, allowed)
     # A priority or a delay may come from a cell of a table.
     options = {name: plain_scalar(value) for name, value in options.items()}

@@ -23,7 +23,7 @@ from durable_queue._blocking.loop_thread import LoopThread
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
 from durable_queue._engine.calls.waits import MIN_READ_SECONDS
-from durable_queue._options import EnqueueOptions, SharedOptions
+from durable_queue._options import QueueEnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.exports import set_module
 from durable_queue._util.fork import Process
@@ -383,9 +383,9 @@ class BlockingQueue:
     if TYPE_CHECKING:
         # A ParamSpec keeps only one signature of a method with several.
         @overload
-        def enqueue(self, task: Call[T], **options: Unpack[EnqueueOptions]) -> TaskId[T]: ...
+        def enqueue(self, task: Call[T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[T]: ...
         @overload
-        def enqueue(self, task: Task, **options: Unpack[EnqueueOptions]) -> str: ...
+        def enqueue(self, task: Task, **options: Unpack[QueueEnqueueOptions]) -> str: ...
         def enqueue(self, task: Any, **options: Any) -> Any:
             """See `DurableQueue.enqueue`."""
 

@@ -60,7 +60,7 @@ from durable_queue._engine.migration import Migrate
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
-from durable_queue._options import EnqueueOptions, SharedOptions, label
+from durable_queue._options import QueueEnqueueOptions, SharedOptions, label, wants_to_replace
 from durable_queue._register_options import FIRST_VERSION
 from durable_queue._util.checks import (
     check_choice,
@@ -453,10 +453,10 @@ class DurableQueue:
     # Enqueue
 
     @overload
-    async def enqueue(self, task: Call[_T], **options: Unpack[EnqueueOptions]) -> TaskId[_T]: ...
+    async def enqueue(self, task: Call[_T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[_T]: ...
     @overload
-    async def enqueue(self, task: Task, **options: Unpack[EnqueueOptions]) -> str: ...
-    async def enqueue(self, task: Task | Call[Any], **options: Unpack[EnqueueOptions]) -> str:
+    async def enqueue(self, task: Task, **options: Unpack[QueueEnqueueOptions]) -> str: ...
+    async def enqueue(self, task: Task | Call[Any], **options: Unpack[QueueEnqueueOptions]) -> str:
         """Store a call as a task, and return the task's id once it is stored.
 
         The task starts when a queue is running, its time has come, and its dependencies have ended.
@@ -491,6 +491,12 @@ class DurableQueue:
                 * ``deduplicate_running=True``: with False, `enqueue` stores a second task with the same
                   `deduplication_key` if the first has already begun. The second starts after the first has ended in any
                   way.
+                * ``replace=None``: with True, the latest call with this `deduplication_key` wins. If the task that has
+                  the key has not started, it takes the arguments and options of this call, and keeps its id, group and
+                  hold. If it has started, this call is stored behind it. By default the call is dropped, and the log
+                  warns if it differs from the stored one. False drops it without a warning.
+                * ``max_delay=None``: with `replace`, each call begins the `delay` again. The task is due at the latest
+                  this long after the first call that it stands for.
 
         Returns:
             The id of the new task. If a task already has the key, the id of that task.
@@ -499,8 +505,11 @@ class DurableQueue:
             UnknownTaskTypeError: the function or class is not registered.
             PayloadError: the arguments cannot be stored as JSON, or would not come back equal.
             NotImplementedError: the task uses `Call.output_or` or has metadata, and the storage lacks that
-                `Capability`.
+                `Capability`. `replace` needs `Capability.STEPS`.
             TaskNotFoundError: a dependency is not stored.
+            TaskStateError: with `replace`, another function has the key, or the task that would be replaced takes
+                outputs or has `depends_on`.
+            QueueInUseError: with `replace`, another queue consumes the storage, and has not taken the request.
             TaskAlreadyExistsError: the queue's `id_generator` returned an id that is taken.
             EncryptionError: the storage is encrypted with other keys than this queue has.
             TypeError: an option is unknown or has the wrong type.
@@ -508,7 +517,11 @@ class DurableQueue:
             QueueClosedError: the queue is closed.
             QueueStateError: the call comes from another event loop.
         """
-        ids = await self._enqueue(one_node(task, options))
+        nodes = one_node(task, options, QueueEnqueueOptions)
+        given = nodes[0].options
+        if given and wants_to_replace(given):
+            return await self._engine.replacer.enqueue(nodes[0])
+        ids = await self._enqueue(nodes, warns="deduplication_key" in given and given.get("replace") is None)
         return ids[FIRST]
 
     @overload
@@ -1577,8 +1590,8 @@ class DurableQueue:
             raise TypeError("types must be a list of classes or type names, not one string")
         return [self._engine.registry.name_of(kind) for kind in types]
 
-    def _enqueue(self, nodes: Sequence[Node]) -> Awaitable[dict[str, str]]:
-        return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_call)
+    def _enqueue(self, nodes: Sequence[Node], *, warns: bool = False) -> Awaitable[dict[str, str]]:
+        return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_call, warns=warns)
 
     async def _call(self, operation: Operation[_T]) -> _T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
@@ -89,6 +89,7 @@ async def admit(
     access: Access = Access.CONSUMER,
     outputs: Collection[str] = (),
     spawner: StoredTask | None = None,
+    on_deduplicated: Callable[[StoredTask, StoredTask], None] | None = None,
 ) -> dict[str, str]:
     """Put new tasks into the transaction; return for each name its id, or that of its key's holder (S2.11).
 
@@ -102,6 +103,8 @@ async def admit(
         access: what to do about an expired holder of a key, and about a stored task that has to be revived.
         outputs: the names of drafts whose outputs the caller takes.
         spawner: the task whose handler has made the drafts.
+        on_deduplicated: called with the record of the first draft and the holder of its deduplication key, if that
+            holder stands for the draft.
 
     Raises:
         DependencyCycleError: the drafts depend on each other in a cycle.
@@ -117,6 +120,8 @@ async def admit(
     holders = _Holders(tx, access, spawner, await read_states(tx, keyed) if keyed else {})
     admission = _Admission(tx, drafts, holders, outputs)
     await admission.make_records(created_at, await tx.take_sequences(len(drafts)))
+    if on_deduplicated is not None and (holder := holders.stand_in_for(drafts[0].record)):
+        on_deduplicated(drafts[0].record, holder)
     if holders.mistyped:
         admission.check_output_types()
     if ids_may_repeat:
@@ -305,6 +310,11 @@ class _Holders:
         if holder.type != record.type:
             self.mistyped.add(draft.name)
         return record if holder is record else holder.id
+
+    def stand_in_for(self, record: StoredTask) -> StoredTask | None:
+        """Return the task for which `take` has dropped a record with a deduplication key, or None."""
+        holder = self._by_key.get(record.deduplication_key or "")
+        return None if holder is None or holder.id == record.id else holder
 
     def set_aside(self, ids: Iterable[str]) -> dict[str, DependencyState]:
         """Return the states of the stored tasks among these ids that a new user has to revive."""

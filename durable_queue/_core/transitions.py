@@ -29,6 +29,23 @@ CANCELLED = TaskStatus.CANCELLED
 NO_IDS: frozenset[str] = frozenset()
 """Shared, because each empty set is one more object for the garbage collector to visit in a large transaction."""
 
+_OF_A_CALL = (
+    "payload_text",
+    "payload_facts",
+    "payload_version",
+    "call_form",
+    "limit_key",
+    "runs_once",
+    "retry_policy",
+    "priority",
+    "next_attempt_at",
+    "expires_at",
+    "idempotency_key",
+    "name",
+    "metadata_text",
+)
+"""The fields that `take_call` copies."""
+
 
 MOVES: dict[str, tuple[frozenset[TaskStatus], frozenset[TaskStatus]]] = {
     "claim": (frozenset({PENDING, RETRY_SCHEDULED}), frozenset({RUNNING})),
@@ -180,6 +197,13 @@ def bring_forward(task: StoredTask, now: datetime, retry_policy: RetryPolicy | N
     """Make a scheduled retry due at once; it keeps its status, its attempts and a hold."""
     due = now if task.next_attempt_at is None else min(task.next_attempt_at, now)
     return changed(task, next_attempt_at=due, updated_at=now, retry_policy=retry_policy or task.retry_policy)
+
+
+def take_call(task: StoredTask, call: StoredTask, now: datetime) -> StoredTask:
+    """Give a task that has not started the arguments and options of a newer call; its status does not change."""
+    taken = {name: getattr(call, name) for name in _OF_A_CALL}
+    # It was parked for its old arguments. The next claim parks it again if the new ones are no better.
+    return changed(_unparked(task), **taken, has_turn_time=False, updated_at=now)
 
 
 def unblock(task: StoredTask, now: datetime) -> StoredTask:

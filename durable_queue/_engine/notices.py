@@ -225,6 +225,21 @@ def schedule_waits_for_retry(schedule: str, run_id: str) -> Notice:
     )
 
 
+def key_has_other_function(holder_type: str) -> Notice:
+    """For an enqueue that is deduplicated by a task of another type."""
+    return Notice(
+        "deduplicated",
+        f"a call of {{}} is dropped, because a task of {holder_type!r} has the same deduplication_key; "
+        "give the two different keys, or pass replace=False if the drop is meant",
+    )
+
+
+KEY_HAS_OTHER_ARGUMENTS = Notice(
+    "deduplicated",
+    "a call of {} is dropped, although the task that has its deduplication_key has other arguments; "
+    "pass replace=True so that the latest call wins, or replace=False if the drop is meant",
+)
+
 KEY_IS_CANCELLED = Notice(
     "cancelled key",
     "a call of {} will not run, because its key belongs to a task that this queue has cancelled; if it should run, "

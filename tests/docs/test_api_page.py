@@ -18,7 +18,7 @@ from durable_queue import (
     errors,
     task,
 )
-from durable_queue._options import EnqueueOptions
+from durable_queue._options import QueueEnqueueOptions
 from durable_queue._register_options import RegisterOptions
 from tests.docs.pages import ROOT, anchors, blocks
 
@@ -66,7 +66,7 @@ def defaults_of_enqueue():
 
 
 def test_every_option_of_enqueue_is_explained():
-    assert defaults_of_enqueue().keys() == EnqueueOptions.__optional_keys__
+    assert defaults_of_enqueue().keys() == QueueEnqueueOptions.__optional_keys__
 
 
 def enqueued_twice(**options):

@@ -5,14 +5,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
+from durable_queue._engine.calls.open_requests import AfterOpenRequests
 from durable_queue._engine.calls.operation_base import Operation, Query, Target
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
@@ -51,7 +52,8 @@ class Dispatcher:
         self._target = target
         self._local = Caller(writer)
         self.with_contents = _CallerWithContents(writer, parts)
-        self._jobs: dict[str, asyncio.Task[None]] = {}
+        self._jobs: dict[str, asyncio.Task[Exception | None]] = {}
+        self._last_look: tuple[int, list[str]] = -1, []
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
         self._has_untaken = self._is_closed = False
@@ -74,7 +76,7 @@ class Dispatcher:
     async def _call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
         caller = self.with_contents if operation.has_contents else self._local
         try:
-            while isinstance(answer := await operation.run(self._target, caller), Operation):
+            while isinstance(answer := await self._run(operation, caller), Operation):
                 operation = answer
                 check_open()
         except QueueInUseError:
@@ -84,6 +86,13 @@ class Dispatcher:
             return answer
         await operation.prepare_request(self._target, self._storage)
         return await self._send(operation, self._serve_if_possible)
+
+    def _run(
+        self, operation: Operation[T], caller: Caller, request_id: str | None = None
+    ) -> Awaitable[T | Operation[T]]:
+        if operation.follows_requests and self._storage.consumer_mailbox is not None:
+            caller = AfterOpenRequests(caller, self, request_id)
+        return operation.run(self._target, caller)
 
     async def close(self) -> None:
         """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
@@ -196,14 +205,32 @@ class Dispatcher:
             if self._jobs:
                 await asyncio.wait(self._jobs.values(), timeout=durable_queue.mailbox.QUERY_TIMEOUT / 2)
 
+    async def open_ids(self) -> Sequence[str]:
+        """Begin to carry out the open requests, and return the ids of the short ones in the order of posting.
+
+        Call it within a transaction. All calls of that transaction were made before it began, so they share one look.
+        """
+        if self._last_look[0] != (transaction := self._writer.transactions):
+            begun = self._begin(await self._mailbox.take())
+            ids = [id_ for id_, kind in begun.items() if not (kind.is_long or issubclass(kind, Query))]
+            self._last_look = transaction, ids
+        return self._last_look[1]
+
+    async def work_on(self, ids: Collection[str], seconds: float) -> None:
+        """Wait at most so long for some taken requests. Raise the storage's error if they cannot be answered."""
+        jobs = [self._spawn(id_, partial(self._carry_out, id_)) for id_ in ids]
+        for job in (await asyncio.wait(jobs, timeout=seconds))[0]:
+            if not job.cancelled() and (failure := job.result()) is not None:
+                raise failure
+
     def stop(self) -> None:
         """Leave the unanswered requests to the next holder of the lock."""
         jobs, self._jobs = self._jobs, {}
         for job in jobs.values():
             job.cancel()
 
-    def _spawn(self, key: str, work: Callable[[], Awaitable[None]]) -> None:
-        """Run work in the background, unless that with the same key is under way."""
+    def _spawn(self, key: str, work: Callable[[], Awaitable[None]]) -> asyncio.Task[Exception | None]:
+        """Run work in the background, unless that with the same key is under way. The job returns its failure."""
         jobs, loop = self._jobs, asyncio.get_running_loop()
         if key not in jobs or jobs[key].done():
             job = jobs[key] = asyncio.Task(
@@ -213,8 +240,9 @@ class Dispatcher:
                 context=self._writer.context.copy(),
             )
             job.add_done_callback(lambda _: jobs.get(key) is job and jobs.pop(key))
+        return jobs[key]
 
-    async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _retry(self, work: Callable[[], Awaitable[None]]) -> Exception | None:
         try:
             await self._parts.faults.retry(
                 "request", work, while_=lambda: self._status.is_started, is_write=True
@@ -222,17 +250,25 @@ class Dispatcher:
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             # The lock was temporary or is lost; the callers that wait try for it again.
             self._failure = error
+            return error
+        return None
 
     async def _take(self) -> None:
-        from durable_queue._engine.calls.operations import OPERATIONS
-
         while True:
             self._has_untaken = False
-            for request in await self._writer.change(lambda _: self._mailbox.take()):
-                if self._status.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
-                    self._spawn(request.id, partial(self._carry_out, request.id))
+            self._begin(await self._writer.change(lambda _: self._mailbox.take()))
             if not self._has_untaken:
                 return
+
+    def _begin(self, taken: Sequence[Request]) -> dict[str, type[Operation[Any]]]:
+        """Begin to carry out some requests, and return their kinds by id."""
+        from durable_queue._engine.calls.operations import OPERATIONS
+
+        kinds = {request.id: OPERATIONS.get(request.verb, Operation) for request in taken}
+        for request_id, kind in kinds.items():
+            if self._status.is_started or not issubclass(kind, Query):
+                self._spawn(request_id, partial(self._carry_out, request_id))
+        return kinds
 
     async def _carry_out(self, request_id: str) -> None:
         from durable_queue._engine.calls.bodies import Bodies
@@ -245,7 +281,7 @@ class Dispatcher:
             caller = _Requester(self._writer, self._mailbox, request, bodies)
             with suppress(_OutdatedError):
                 try:
-                    answer = await bodies.operation_in(request).run(self._target, caller)
+                    answer = await self._run(bodies.operation_in(request), caller, request.id)
                 except (_OutdatedError, QueueInUseError, QueueClosedError):
                     raise
                 except Exception as error:

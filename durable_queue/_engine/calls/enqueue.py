@@ -14,8 +14,11 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.notices import KEY_HAS_OTHER_ARGUMENTS, key_has_other_function
+from durable_queue._engine.registry import Registry
 from durable_queue._options import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
+from durable_queue._util.json_text import Unordered
 from durable_queue.calls import Call, TaskId, declaration_of
 from durable_queue.errors import (
     LockUnavailableError,
@@ -31,9 +34,9 @@ FIRST = f"{AUTOMATIC}1"
 _OF_SCHEDULES = frozenset({"retry_policy", "priority"})
 
 
-def one_node(task: object, options: Mapping[str, Any]) -> list[Node]:
-    """Return the nodes of `enqueue`."""
-    return [Node.of(FIRST, task, known_options(options, EnqueueOptions) if options else {})]
+def one_node(task: object, options: Mapping[str, Any], allowed: type = EnqueueOptions) -> list[Node]:
+    """Return the nodes of `enqueue`; `allowed` is the TypedDict of its options."""
+    return [Node.of(FIRST, task, known_options(options, allowed) if options else {})]
 
 
 def listed_nodes(tasks: Iterable[object], options: Mapping[str, Any]) -> list[Node]:
@@ -61,17 +64,21 @@ def ids_of(nodes: Sequence[Node], id_of: Mapping[str, str]) -> dict[str, str]:
 
 
 def enqueue(
-    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None]
+    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None], *, warns: bool
 ) -> Awaitable[dict[str, str]]:
-    """Store the tasks of one call, and return their ids by name, in order."""
-    return (_store_with_hooks if parts.hooks.sees_enqueues else _store)(nodes, parts, writer, check_open)
+    """Store the tasks of one call, and return their ids by name, in order.
+
+    With `warns`, the log says if the first node is deduplicated by a different call.
+    """
+    store = _store_with_hooks if parts.hooks.sees_enqueues else _store
+    return store(nodes, parts, writer, check_open, warns=warns)
 
 
 async def _store_with_hooks(
-    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None]
+    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None], *, warns: bool
 ) -> dict[str, str]:
     with parts.drafter.enqueueing(nodes) as call:
-        ids = await _store(nodes, parts, writer, check_open, call.metadata)
+        ids = await _store(nodes, parts, writer, check_open, call.metadata, warns=warns)
         call.ids = list(ids.values())
     return ids
 
@@ -82,6 +89,8 @@ async def _store(
     writer: Writer,
     check_open: Callable[[], None],
     metadata: Mapping[str, str] | None = None,
+    *,
+    warns: bool,
 ) -> dict[str, str]:
     check_open()
     drafter, now = parts.drafter, parts.clock.now()
@@ -97,6 +106,7 @@ async def _store(
             created_at,
             ids_may_repeat=drafter.id_generator is not None,
             access=Access.CONSUMER if parts.lock.is_ours else without_lock,
+            on_deduplicated=partial(_warn_if_different, parts.registry) if warns else None,
         )
         if parts.cancelled_keys.latest:
             await parts.cancelled_keys.check(tx, drafts, id_of)
@@ -113,6 +123,21 @@ async def _store(
     except NeedsLockError:
         pass  # Go on outside this block, so that no traceback shows the internal error.
     return await _submit_with_lock_if_free(writer, partial(decide, without_lock=Access.INSERT_ONLY))
+
+
+def _warn_if_different(registry: Registry, dropped: StoredTask, holder: StoredTask) -> None:
+    """Warn if the holder of a deduplication key will not do what the dropped call asks for (S2.19)."""
+    notices = registry.types[dropped.type].notices
+    if holder.type != dropped.type:
+        notices.warn(key_has_other_function(holder.type))
+    elif _can_compare(dropped, holder) and Unordered(dropped.payload_text) != Unordered(holder.payload_text):
+        notices.warn(KEY_HAS_OTHER_ARGUMENTS)
+
+
+def _can_compare(dropped: StoredTask, holder: StoredTask) -> bool:
+    """Whether equal calls would have equal payloads. An output is stored as an id, which differs each time."""
+    has_outputs = dropped.takes_outputs and holder.takes_outputs
+    return not (has_outputs or holder.is_encrypted) and dropped.payload_version == holder.payload_version
 
 
 async def _submit_with_lock_if_free(

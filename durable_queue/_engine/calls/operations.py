@@ -15,7 +15,7 @@ from typing import Any, Literal
 
 import attrs
 
-from durable_queue._core import cancelling, explaining, holding, operations, reopening, scheduling
+from durable_queue._core import cancelling, explaining, holding, operations, reopening, replacing, scheduling
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.calls.operation_base import Operation, Query, Target
@@ -37,6 +37,18 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 MAX_LEFT = 10
 """How many of the texts that it could not rewrite a rotation names."""
+
+
+@attrs.define(repr=False, eq=False)
+class Replace(Operation[str]):
+    name, answer_type = "replace", str
+    has_contents = follows_requests = True
+
+    call: StoredTask
+    max_delay: timedelta | None
+
+    async def decide(self, tx: Transaction) -> str:
+        return await replacing.replace(tx, self.call, self.max_delay)
 
 
 @attrs.define(repr=False, eq=False)
@@ -103,6 +115,7 @@ class Retry(Operation[str]):
 @attrs.define(repr=False, eq=False)
 class RetryGroup(Operation[int]):
     name, answer_type = "retry_group", int
+    is_long = True
 
     group: str
     since: datetime | None
@@ -124,6 +137,7 @@ class RetryGroup(Operation[int]):
 @attrs.define(repr=False, eq=False)
 class Replay(Operation[ReplayResult]):
     name, answer_type = "replay", ReplayResult
+    is_long = True
 
     reason: DeadReason
     dependents: bool
@@ -181,6 +195,7 @@ class DeleteTask(Operation[None]):
 @attrs.define(repr=False, eq=False)
 class Purge(Operation[int]):
     name, answer_type = "purge", int
+    is_long = True
 
     statuses: list[TaskStatus]
     not_after: datetime | None
@@ -241,6 +256,7 @@ class Unschedule(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class CompleteHandOff(Operation[bool]):
     name, answer_type = "complete_hand_off", bool
+    is_long = True
     has_contents = True
 
     task_id: str
@@ -267,6 +283,7 @@ class CompleteHandOff(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class FailHandOff(Operation[bool]):
     name, answer_type = "fail_hand_off", bool
+    is_long = True
     has_contents = True
 
     task_id: str
@@ -301,6 +318,7 @@ class FailHandOff(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class Compact(Operation[int]):
     name, answer_type = "compact", int
+    is_long = True
 
     async def decide(self, tx: Transaction) -> int:
         assert tx.storage.consumer_mailbox is not None
@@ -310,6 +328,7 @@ class Compact(Operation[int]):
 @attrs.define(repr=False, eq=False)
 class Reencrypt(Operation[int]):
     name, answer_type = "reencrypt", int
+    is_long = True
     # So that a holder of the lock who has no key leaves it to another.
     has_contents = True
 
@@ -403,6 +422,7 @@ class Progress(Query[dict[str, ProgressReport]]):
 OPERATIONS: dict[str, type[Operation[Any]]] = {
     operation.name: operation
     for operation in (
+        Replace,
         Cancel,
         CancelGroup,
         Retry,
