@@ -13,6 +13,7 @@ from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, both, echo, files_with_secret, new, old, other, throw
 from tests.queue.common import HOUR
+from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute
 from tests.waiting import eventually
 
@@ -181,3 +182,31 @@ async def test_an_enqueuer_does_not_begin_encryption_beside_a_consumer_without_k
 
     with closing(sqlite3.connect(programs.path)) as database, pytest.raises(EncryptionError, match="restart"):
         SqliteEnqueuer(database, await open_with(old)).enqueue(echo.bind(SECRET))
+
+
+async def test_a_replacing_call_leaves_no_plain_text(programs, open_with, consumer):
+    """S27.6: neither as a request nor in the record."""
+    caller = await open_with(new)
+    options = {"deduplication_key": "k", "replace": True, "metadata": {"who": SECRET}}
+    first = await consumer.enqueue(echo.bind(f"{SECRET} 1"), delay=HOUR, **options)
+
+    calling = await programs.post(caller.enqueue(echo.bind(f"{SECRET} 2"), **options))
+    assert (programs.requests(), files_with_secret(programs.path.parent)) == ([("replace", 0)], [])
+    programs.clock.advance(POLL)
+
+    assert (await calling, await consumer.result(first)) == (first, f"{SECRET} 2")
+    assert files_with_secret(programs.path.parent) == []
+
+
+@pytest.mark.parametrize("keys", [None, other])
+@pytest.mark.parametrize("has_consumer", [False, True])
+async def test_a_program_without_the_key_replaces_nothing(open_with, consumer, keys, has_consumer):
+    """S27.4."""
+    task_id = await consumer.enqueue(echo.bind("kept"), deduplication_key="k", delay=HOUR)
+    if not has_consumer:
+        await consumer.stop()
+
+    with pytest.raises(EncryptionError):
+        await (await open_with(keys)).enqueue(echo.bind(SECRET), deduplication_key="k", replace=True)
+
+    assert (await consumer.get_task(task_id)).payload == {"text": "kept"}

@@ -10,6 +10,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file import opening
 from tests.queue.common import SECOND
 from tests.queue.handlers import succeed
+from tests.sqlite.support import execute
 from tests.support import Anything
 
 pytestmark = pytest.mark.slow
@@ -101,3 +102,27 @@ async def test_the_room_of_deleted_tasks_is_used_again(clock, tmp_path):
         sizes.append(size_of(file))
     assert sizes[0] > 100 * 4096
     assert sizes[1] < 1.1 * sizes[0]
+
+
+@pytest.mark.parametrize(("is_request", "calls"), [(False, 2000), (True, 200)])
+async def test_replacing_calls_leave_one_record_and_a_file_that_stops_growing(
+    clock, tmp_path, is_request, calls
+):
+    """S2.16."""
+    file, pages = tmp_path / "queue.db", []
+    async with (
+        SqliteQueueStorage(file, synchronous="NORMAL") as storage,
+        SqliteQueueStorage(file, synchronous="NORMAL") as other,
+        DurableQueue(storage, clock=clock) as consumer,
+    ):
+        queue = DurableQueue(other, clock=clock) if is_request else consumer
+        queue.register(Anything)
+        for _ in range(2):
+            for number in range(calls // 2):
+                text = f"{number:05}" * (1 + number % 10 * 300)
+                await queue.enqueue(Anything(text), deduplication_key="k", replace=True, delay=3)
+            pages.append(execute(file, "PRAGMA page_count"))
+
+        assert [task.payload for task in await queue.get_tasks()] == [{"value": text}]
+        assert pages[1] == pages[0]
+        await queue.close()

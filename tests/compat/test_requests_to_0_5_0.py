@@ -1,0 +1,40 @@
+"""A consumer of release 0.5.0 knows neither `replace` nor `reschedule`."""
+
+import shutil
+from contextlib import closing
+
+import pytest
+
+from durable_queue import QueueStateError
+from durable_queue.encryption import new_key
+from tests.compat.consuming_program import queue_at, upload
+from tests.compat.releases import run_program
+from tests.sqlite.earlier_program import archive_of
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(scope="module")
+def release(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("release")
+    shutil.unpack_archive(archive_of("75df17a1", folder), folder)
+    return folder
+
+
+@pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
+def test_both_requests_are_refused_and_nothing_is_stored(release, new_store, keys):
+    """S19.3."""
+    address = new_store()
+
+    def ask():
+        with closing(queue_at(address, ",".join(keys))) as queue:
+            task_id = queue.enqueue(upload.bind("old"), deduplication_key="taken", delay=3600)
+            before = queue.get_tasks()
+            for key in "taken", "free":
+                with pytest.raises(QueueStateError, match="to replace, so nothing was changed.*same version"):
+                    queue.enqueue(upload.bind("new"), deduplication_key=key, replace=True)
+            with pytest.raises(QueueStateError, match="to reschedule, so nothing was changed.*same version"):
+                queue.reschedule(task_id, delay=0, priority=1)
+            assert queue.get_tasks() == before
+
+    run_program("consuming_program.py", release, address, keys, "wait", meanwhile=ask)

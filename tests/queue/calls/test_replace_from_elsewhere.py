@@ -1,0 +1,209 @@
+"""A replacing call as a request, and beside the requests that other programs have left."""
+
+import asyncio
+import json
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from durable_queue import QueueInUseError, QueueStateError, StorageError, TaskStateError, task
+from durable_queue.mailbox import Request
+from durable_queue_sqlite import SqliteEnqueuer
+from tests.queue.common import HOUR, assert_task, memory_only, with_mailbox
+from tests.queue.handlers import succeed
+from tests.settling import settle
+from tests.support import Other, Work
+
+
+@task
+def keep(text: str, *numbers: float, **table: dict[str, int]) -> None: ...
+
+
+def save(queue, n, **options):
+    return queue.enqueue(Work(n), deduplication_key="note", replace=True, delay=HOUR, **options)
+
+
+async def leave_request(storage, verb, *, is_taken=False, **arguments):
+    """Store a request as a program does that is killed before it gets the answer."""
+    request = Request(f"left {verb} {hash(json.dumps(arguments))}", verb, json.dumps(arguments))
+    await storage.consumer_mailbox.post(request)
+    if is_taken:
+        await storage.acquire_consumer()
+        await storage.consumer_mailbox.take()
+        await storage.release_consumer()
+    return request.id
+
+
+async def leave_replace(storage, n, **options):
+    call = {"id": f"left {n}", "type": "work", "status": "pending", "createdAt": "2020-01-01T00:00:00Z"}
+    call |= {"payload": {"n": n}, "deduplicationKey": "note", "nextAttemptAt": "2040-01-01T00:00:00Z"}
+    return await leave_request(storage, "replace", call=call, max_delay=None, **options)
+
+
+async def is_answered(storage, request_id):
+    return (await storage.consumer_mailbox.get(request_id)).is_answered
+
+
+@pytest.fixture
+def queue(make_queue):
+    return make_queue(work=succeed, other=succeed, tasks=[keep])
+
+
+@pytest.fixture(params=["as the consumer", "as a request", "without a consumer"])
+async def caller(request, make_queue, queue):
+    """A queue in each of the three places where a replacing call can be decided."""
+    if request.param == "as the consumer":
+        await queue.start()
+    elif request.param == "as a request":
+        await make_queue(work=succeed).start()
+    return queue
+
+
+@with_mailbox
+async def test_a_call_arrives_as_a_plain_enqueue_stores_it(caller, clock):
+    """S19.3: the order of a dict, NaN and the form of the call cross the mailbox too."""
+    call = keep.bind("\0é$", float("nan"), 1.0, 1e300, z={"b": 10**30, "a": 1}, a={})
+    options = {"delay": HOUR, "name": "é", "metadata": {"a": "b"}, "priority": 3}
+    plain = await caller.get_task(await caller.enqueue(call, **options))
+    first = await caller.enqueue(keep.bind("old"), deduplication_key="k", replace=True, delay=5)
+
+    assert await caller.enqueue(call, deduplication_key="k", replace=True, max_delay=60, **options) == first
+
+    replaced = await caller.get_task(first)
+    for field in "payload_text", "payload_facts", "call_form", "name", "metadata", "priority":
+        assert getattr(replaced, field) == getattr(plain, field)
+    assert replaced.next_attempt_at == clock.now() + HOUR / 60
+
+
+@with_mailbox
+async def test_a_refusal_reaches_the_caller(caller):
+    """S2.20."""
+    await caller.enqueue(Other(), deduplication_key="note", delay=HOUR)
+
+    with pytest.raises(TaskStateError, match="different keys"):
+        await save(caller, 1)
+
+
+@with_mailbox
+async def test_a_replace_that_a_dead_program_has_left_goes_first(storage, caller):
+    """S2.18."""
+    task_id = await save(caller, 1)
+    left = await leave_replace(storage, 2)
+
+    await save(caller, 3)
+
+    assert await is_answered(storage, left)
+    assert (await caller.get_task(task_id)).payload == {"n": 3}
+
+
+@with_mailbox
+async def test_a_cancel_that_a_dead_program_has_left_spares_the_later_call(storage, caller):
+    """S2.18."""
+    first = await save(caller, 1)
+    await leave_request(storage, "cancel", task_id=first, force=False)
+
+    second = await save(caller, 2)
+
+    assert_task(await caller.get_task(first), "cancelled", payload={"n": 1})
+    assert_task(await caller.get_task(second), "pending", payload={"n": 2})
+
+
+@with_mailbox
+async def test_requests_that_a_dead_consumer_has_taken_go_first(storage, queue):
+    """S2.18."""
+    left = [await leave_replace(storage, n, is_taken=True) for n in (1, 2)]
+
+    task_id = await save(queue, 3)
+
+    assert [await is_answered(storage, one) for one in left] == [True, True]
+    assert (task_id, (await queue.get_task(task_id)).payload) == ("left 1", {"n": 3})
+
+
+@with_mailbox
+async def test_a_request_that_cannot_be_read_holds_nothing_up(storage, caller):
+    await leave_request(storage, "of a later release")
+
+    assert (await caller.get_task(await save(caller, 1))).payload == {"n": 1}
+
+
+@with_mailbox
+@pytest.mark.parametrize("turns_between", [0, 1, 5])
+async def test_calls_that_are_not_awaited_take_effect_in_their_order(storage, caller, turns_between):
+    """S2.18: the first has to wait for a request, and the later ones must not overtake it."""
+    await leave_replace(storage, 0)
+    calls = []
+    for n in range(1, 13):
+        calls.append(asyncio.create_task(save(caller, n)))
+        for _ in range(turns_between):
+            await asyncio.sleep(0)
+
+    [task_id] = set(await asyncio.gather(*calls))
+
+    assert (await caller.get_task(task_id)).payload == {"n": 12}
+
+
+@with_mailbox
+async def test_a_handler_does_not_wait_for_a_request_that_waits_for_the_handler(storage, make_queue):
+    """S2.18: a report that comes early is answered when the handler has returned."""
+
+    async def handler(other, context):
+        context.hand_off("r")
+        await leave_request(storage, "complete_hand_off", task_id=context.task_id, reference="r", result=None)
+        await save(queue, 1)
+
+    queue = make_queue(work=succeed, other=handler)
+    await queue.start()
+
+    assert_task(await queue.wait(await queue.enqueue(Other())), "completed")
+
+
+@with_mailbox
+async def test_a_call_raises_the_error_that_keeps_an_earlier_request_open(storage, flaky, make_queue):
+    """S2.18."""
+    queue = make_queue(work=succeed, storage=flaky)
+    await leave_replace(storage, 1)
+    flaky.fail("apply", error=StorageError("no room", kind="full"), times=1000)
+
+    with pytest.raises(StorageError, match="no room"):
+        await save(queue, 2)
+
+    await settle()
+    assert await queue.get_tasks() == []
+
+
+@with_mailbox
+async def test_a_consumer_gives_up_on_an_earlier_request_that_stays_open(
+    storage, flaky, make_queue, monkeypatch
+):
+    """S2.18."""
+    monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 0.05)
+    queue = make_queue(work=succeed, storage=flaky)
+    await queue.start()
+    await queue.drain()
+    flaky.fail("apply", error=StorageError("no room", kind="full"), times=1000)
+    await leave_replace(storage, 1)
+
+    with pytest.raises(QueueStateError, match="nothing was changed"):
+        await save(queue, 2)
+
+
+@memory_only
+async def test_without_a_mailbox_only_the_consumer_replaces(make_queue, queue):
+    await make_queue(work=succeed).start()
+
+    with pytest.raises(QueueInUseError):
+        await save(queue, 1)
+
+
+async def test_an_enqueuer_refuses_to_replace(programs):
+    """S2.20."""
+    queue = await programs.open()
+
+    with closing(sqlite3.connect(programs.path)) as connection:
+        enqueuer = SqliteEnqueuer(connection)
+        enqueuer.register(keep)
+        with pytest.raises(TypeError, match="only a queue's enqueue"), connection:
+            enqueuer.enqueue(keep.bind("a"), deduplication_key="k", replace=True)
+
+    assert await queue.get_tasks() == []
