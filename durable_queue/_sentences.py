@@ -141,6 +141,8 @@ def render(explanation: Explanation, style: Style = PLAIN) -> str:
         parts.append(_steps_sentence(explanation.steps))
     if explanation.status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
         parts.append(_retry_sentence(explanation, style))
+    if explanation.dropped_start is not None:
+        parts.append(_early_start_sentence(explanation, style.format_time(explanation.dropped_start)))
     if explanation.why_unanswered and style.is_about_queue:
         parts.append(_unanswered_sentence(explanation.why_unanswered))
     return " ".join(parts)
@@ -231,6 +233,12 @@ def _retry_sentence(task: Explanation, style: Style) -> str:
         f"queue.retry({id_!r}{'' if id_ == task.task_id else ', dependents=True'})" for id_ in task.retries
     ]
     return f"{state}; {', then '.join(calls)} reopens {'both' if is_pair else 'it'}."
+
+
+def _early_start_sentence(task: Explanation, planned: str) -> str:
+    if task.retries == (task.task_id,):
+        return f"It was planned for {planned}, but a retry makes it due at once."
+    return f"The task to retry was planned for {planned}, but a retry makes it due at once."
 
 
 def _unanswered_sentence(why: str) -> str:

@@ -129,6 +129,7 @@ class Explanation:
         held_with_owner: whether it is held only with a task above it, or through a group that it has inherited.
         cancelled_with_owner: whether it was cancelled, or asked to stop, only in that way.
         outlasts_tree: whether it is blocked, and keeps its deduplication key only until its tree has ended.
+        dropped_start: the planned start of a task that the calls in `retries` make due at once; None without one.
     """
 
     # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
@@ -158,6 +159,7 @@ class Explanation:
     cancelled_with_owner: bool = False
     outlasts_tree: bool = False
     storage_fault: str | None = None
+    dropped_start: datetime | None = None
 
     def __str__(self) -> str:
         return self.sentence

@@ -14,7 +14,7 @@ from durable_queue._core.dependencies import DependencyState, read_states, state
 from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
 from durable_queue._core.precedence import Ahead, may_have_to_wait
-from durable_queue._core.repairs import repair_of
+from durable_queue._core.repairs import dropped_start_of, repair_of
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import is_parked_parent
 from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
@@ -103,7 +103,10 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     explained = await _explain(tx, task, situation)
     steps = await tx.step_names(task)
     retries, fresh_retry = await repair_of(tx, task)
-    explained = attrs.evolve(explained, steps=tuple(steps), retries=retries, fresh_retry=fresh_retry)
+    dropped_start = await dropped_start_of(tx, retries)
+    explained = attrs.evolve(
+        explained, steps=tuple(steps), retries=retries, fresh_retry=fresh_retry, dropped_start=dropped_start
+    )
     return attrs.evolve(explained, sentence=render(explained))
 
 

@@ -53,13 +53,18 @@ async def retry(
     """Do what `reopen` does, but let the task start at once if a caller had cancelled it (S6.7)."""
     task = await tx.require(task_id)
     await reopen(tx, task_id, retry_policy=retry_policy, dependents=dependents, causes=causes, fresh=fresh)
-    if task.next_attempt_at is not None and _was_cancelled_by_caller(task):
+    if loses_time_at_retry(task):
         task = tx.put(changed(await tx.require(task_id), next_attempt_at=None))
         # Its inputs have got that time from it.
         for one in [one async for one in walk(tx, [task], lambda one: not one.status.is_terminal)]:
             if one.has_turn_time and waits_for_turn(one):
                 tx.put(changed(one, next_attempt_at=None, updated_at=tx.now))
     return task_id
+
+
+def loses_time_at_retry(task: StoredTask) -> bool:
+    """Whether a task has an earliest start that a `retry` of this very task drops."""
+    return task.next_attempt_at is not None and _was_cancelled_by_caller(task)
 
 
 def _was_cancelled_by_caller(task: StoredTask) -> bool:

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
+from datetime import datetime
 from itertools import takewhile
 from typing import NamedTuple
 
 from durable_queue._core.family import MAX_CHILDREN, QUERY_COST, TooLargeError, ancestors_of
 from durable_queue._core.operations import REOPENABLE
-from durable_queue._core.reopening import reopen, retries_for
+from durable_queue._core.reopening import loses_time_at_retry, reopen, retries_for
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import DependencyCycleError, TaskStateError
 from durable_queue.tasks import StoredTask
@@ -66,6 +67,14 @@ async def repair_of(tx: Transaction, task: StoredTask) -> Repair:
                 return Repair() if top is task else await _from_its_causes(tx, task)
         return Repair(fresh_retry=top.id)
     return await _from_its_causes(tx, task)
+
+
+async def dropped_start_of(tx: Transaction, retries: Collection[str]) -> datetime | None:
+    """Return the latest start time that is still to come, and that the retry of one of these tasks drops."""
+    # The transaction has these tasks as the trial of their retries has left them.
+    stored = await tx.storage.get_many(retries) if retries else {}
+    times = [task.next_attempt_at for task in stored.values() if loses_time_at_retry(task)]
+    return max((at for at in times if at is not None and at > tx.now), default=None)
 
 
 async def _from_its_causes(tx: Transaction, task: StoredTask) -> Repair:
