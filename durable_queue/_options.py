@@ -9,7 +9,7 @@ Classes are named through the package, which loads them on first use: defining a
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, TypedDict
 
 import durable_queue
@@ -138,6 +138,22 @@ def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: boo
         if name.startswith(AUTOMATIC) and not is_in_graph:
             raise TaskNotFoundError(name, f"{name!r} is not a task id: ids never start with {AUTOMATIC!r}")
     return {**options, "depends_on": depends_on}
+
+
+def checked_move(
+    delay: object, run_at: object, priority: object
+) -> tuple[timedelta | None, datetime | None, int | None]:
+    """Return the arguments of `reschedule`, checked as the options with these names are."""
+    delay, run_at, priority = map(plain_scalar, (delay, run_at, priority))
+    if delay is None and run_at is None and priority is None:
+        raise TypeError("give delay=, run_at= or priority=; with delay=0 the task is due at once")
+    if delay is not None and run_at is not None:
+        raise ValueError("give run_at or delay, not both")
+    return (
+        None if delay is None else check_delay(delay, "delay"),
+        None if run_at is None else check_instant(run_at, "run_at"),
+        None if priority is None else _check_priority(priority),
+    )
 
 
 def merged_options(first: Mapping[str, Any], then: Mapping[str, Any]) -> dict[str, Any]:

@@ -370,6 +370,7 @@ class BlockingQueue:
     release = _blocking_form(DurableQueue.release)
     replay = _blocking_form(DurableQueue.replay)
     report_progress = _blocking_form(DurableQueue.report_progress)
+    reschedule = _blocking_form(DurableQueue.reschedule)
     resume = _blocking_form(DurableQueue.resume)
     retry = _blocking_form(DurableQueue.retry)
     retry_group = _blocking_form(DurableQueue.retry_group)

@@ -60,7 +60,7 @@ from durable_queue._engine.migration import Migrate
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
-from durable_queue._options import QueueEnqueueOptions, SharedOptions, label, wants_to_replace
+from durable_queue._options import QueueEnqueueOptions, SharedOptions, checked_move, label, wants_to_replace
 from durable_queue._register_options import FIRST_VERSION
 from durable_queue._util.checks import (
     check_choice,
@@ -1156,6 +1156,48 @@ class DurableQueue:
 
         check_id_or_group(task_id, group)
         return await self._call(Release(task_id, group))
+
+    async def reschedule(
+        self,
+        task_id: str,
+        *,
+        delay: Duration | None = None,
+        run_at: datetime | None = None,
+        priority: int | None = None,
+    ) -> str:
+        """Give an unfinished task another start time, another priority, or both.
+
+        The time can be changed unless the task is running, is handed off or waits for its children. Inputs without a
+        time of their own move with the task. The call uses up no attempt. The task still waits for its dependencies,
+        and for any hold, gate or limit.
+
+        The priority also goes to the unfinished inputs and children that had the same priority, and to those that a
+        running attempt adds.
+
+        The next run of a schedule takes only ``delay=0``. That stores an extra run, and all planned times stay.
+
+        Args:
+            task_id: the id of the task.
+            delay: how long from now the task waits before it may start, at most 365 days. With 0 it is due at once.
+            run_at: the earliest start as a `datetime` with a time zone, instead of `delay`.
+            priority: the new priority. A task with a higher priority starts first.
+
+        Returns:
+            The id of the task. For the next run of a schedule, the id of the extra run.
+
+        Raises:
+            TaskNotFoundError: no task with this id is stored.
+            TaskStateError: nothing has changed, because the task has ended, its time cannot be changed, or it would
+                expire by the new time. Or the task is the next run of a schedule, and is held or was given anything but
+                ``delay=0``.
+            TypeError: neither a time nor a priority is given, or an argument has the wrong type.
+            ValueError: an argument has an impossible value, or both `delay` and `run_at` are given.
+            QueueInUseError: another queue consumes the storage, and has not taken the request.
+        """
+        from durable_queue._engine.calls.operations import Reschedule
+
+        check_name(task_id, "task_id")
+        return await self._call(Reschedule(task_id, *checked_move(delay, run_at, priority)))
 
     async def delete(self, task_id: str) -> None:
         """Delete a task that has ended and that no other task needs.

@@ -51,6 +51,12 @@ def guess_attempts_reset(task: Any) -> bool:
     return (task.hand_off_reference or "").startswith(f"{task.id}:{task.attempts}:")
 
 
+def guess_has_turn_time(task: Any, user: Any) -> bool:
+    """Whether an input seems to have its time from a task that needs it, if the adapter drops the facts of calls."""
+    at = task.next_attempt_at
+    return task.call_form is None and at is not None and at == user.next_attempt_at
+
+
 def unpickle(record: Any, state: dict[str, Any]) -> None:
     """Fill a record from a pickle; fields that were added since take their defaults."""
     for field in attrs.fields(type(record)):

@@ -47,6 +47,7 @@ class NewTasks(NamedTuple):
         outputs: for each of these names in order, whether its failure is tolerated.
         created_at: the creation time of the records.
         ids_may_repeat: whether the ids come from the application's generator.
+        priority: that of the task when its attempt began, which the drafts have inherited.
         result_facts: the facts about the template.
     """
 
@@ -55,6 +56,7 @@ class NewTasks(NamedTuple):
     outputs: Mapping[str, bool]
     created_at: datetime
     ids_may_repeat: bool
+    priority: int
     result_facts: str | None = None
 
     def __repr__(self) -> str:
@@ -103,6 +105,14 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
     if not tx.storage.keeps_children:
         raise NotImplementedError(NO_CHILDREN)
     drafts = new.drafts
+    if task.priority != new.priority:
+        # The task was rescheduled during its attempt.
+        drafts = [
+            one._replace(record=changed(one.record, priority=task.priority))
+            if one.record.priority == new.priority
+            else one
+            for one in drafts
+        ]
     if task.held:
         drafts = [one._replace(record=changed(one.record, held=True, held_with_owner=True)) for one in drafts]
     id_of = await admit(

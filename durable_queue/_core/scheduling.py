@@ -16,7 +16,7 @@ from durable_queue._core.failures import failure_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
-from durable_queue.errors import CorruptRecordError
+from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.events import TaskEnqueued
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask, TaskStatus, format_instant
@@ -29,6 +29,12 @@ _CALL = ("payload_text", "payload_facts", "call_form")
 
 _CONTENT = (*_CALL, "type", "payload_version", "retry_policy", "priority", "limit_key", "runs_once")
 """The fields that a run copies from the task of its factory."""
+
+_WHY_HELD = {
+    "requested": "is held, so it gets no extra run; release its next run first",
+    "parked": "is parked, so it gets no extra run; start a program that can run its function",
+    "unplanned": "has no next time, so it gets no extra run; call schedule again",
+}
 
 TaskFactory: TypeAlias = Callable[[datetime], StoredTask]
 """Makes the task of a planned time."""
@@ -123,6 +129,31 @@ async def remove(tx: Transaction, name: str) -> bool:
     return bool(ended)
 
 
+async def add_extra_run(tx: Transaction, rule: ScheduleRule, run: StoredTask, extra_id: str) -> str:
+    """Store a copy of the next run that is due at once, and return its id. The next run itself does not change.
+
+    Raises:
+        TaskStateError: the next run is held.
+    """
+    if run.hold_reason is not None:
+        raise TaskStateError(f"the schedule whose next run is task {run.id!r} {_WHY_HELD[run.hold_reason]}")
+    times = _time_fields(rule, tx.now, _expires_in(run, run.next_attempt_at))
+    # The time alone could be that of a planned run, or of another extra run.
+    times["idempotency_key"] += f"/{extra_id}"
+    extra = changed(
+        run,
+        **times | {"next_attempt_at": None},
+        id=extra_id,
+        sequence=await tx.take_sequences(above=run.sequence),
+        created_at=max(tx.now, run.created_at),
+        updated_at=tx.now,
+        schedule=None,
+        last_failure=None,
+        failures=(),
+    )
+    return tx.put(extra, TaskEnqueued).id
+
+
 async def plan_next_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) -> None:
     """Store the next run of every schedule whose run starts or ends in a transaction.
 
@@ -178,8 +209,7 @@ def _rescheduled(
     factories: Mapping[str, TaskFactory],
 ) -> StoredTask:
     """Return a run moved from the time `planned` to `at`."""
-    expires_in = None if run.expires_at is None or planned is None else run.expires_at - planned
-    run = changed(run, **_time_fields(rule, at, expires_in))
+    run = changed(run, **_time_fields(rule, at, _expires_in(run, planned)))
     if rule.name not in factories:
         return run
     try:
@@ -198,6 +228,10 @@ def _time_fields(rule: ScheduleRule, at: datetime, expires_in: timedelta | None)
 
 def _expiry(at: datetime, expires_in: timedelta | None) -> datetime | None:
     return None if expires_in is None else later(at, expires_in)
+
+
+def _expires_in(run: StoredTask, planned: datetime | None) -> timedelta | None:
+    return None if run.expires_at is None or planned is None else run.expires_at - planned
 
 
 def is_run_of(rule: ScheduleRule, run: StoredTask) -> bool:

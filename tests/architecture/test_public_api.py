@@ -117,6 +117,7 @@ SIGNATURES = {
     DurableQueue.cancel_group: "group",
     DurableQueue.retry: "task_id, *, retry_policy, dependents, fresh, causes",
     DurableQueue.retry_group: "group, *, newer_than, retry_policy",
+    DurableQueue.reschedule: "task_id, *, delay, run_at, priority",
     DurableQueue.dead_letters: "*, limit, after, reason",
     DurableQueue.replay: "task_id, *, reason, dependents",
     DurableQueue.delete: "task_id",

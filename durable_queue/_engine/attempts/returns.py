@@ -128,5 +128,6 @@ async def _new_tasks(
         outputs={} if template is None else template.outputs,
         created_at=drafter.created_at(now),
         ids_may_repeat=drafter.id_generator is not None,
+        priority=task.priority,
         result_facts=None if template is None else template.facts_text,
     )

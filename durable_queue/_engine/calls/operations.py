@@ -11,11 +11,21 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from os import urandom
 from typing import Any, Literal
 
 import attrs
 
-from durable_queue._core import cancelling, explaining, holding, operations, reopening, replacing, scheduling
+from durable_queue._core import (
+    cancelling,
+    explaining,
+    holding,
+    operations,
+    reopening,
+    replacing,
+    rescheduling,
+    scheduling,
+)
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.calls.operation_base import Operation, Query, Target
@@ -25,7 +35,8 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
-from durable_queue.errors import DecryptionError, TaskNotFoundError
+from durable_queue.clock import later
+from durable_queue.errors import DecryptionError, TaskNotFoundError, TaskStateError
 from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.letters import DeadReason, ReplayResult
@@ -180,6 +191,33 @@ class Release(Operation[int]):
 
     async def decide(self, tx: Transaction) -> int:
         return await holding.release(tx, self.task_id, self.group)
+
+
+@attrs.define(repr=False, eq=False)
+class Reschedule(Operation[str]):
+    name, answer_type = "reschedule", str
+
+    task_id: str
+    delay: timedelta | None = None
+    run_at: datetime | None = None
+    priority: int | None = None
+
+    async def decide(self, tx: Transaction) -> str:
+        task = await tx.require(self.task_id)
+        if task.schedule is None:
+            # By the consumer's clock, so that no delay means "now" on every computer.
+            at = self.run_at if self.delay is None else later(tx.now, self.delay)
+            await rescheduling.reschedule(tx, task, at, self.priority)
+            return task.id
+        if self.delay != timedelta(0) or self.priority is not None:
+            raise TaskStateError(
+                f"task {task.id!r} is the next run of a schedule, which takes only a delay of 0, for an extra run; "
+                "call schedule again to change its times or its priority"
+            )
+        return await scheduling.add_extra_run(tx, task.schedule, task, urandom(16).hex())
+
+    def written(self, parts: Parts) -> None:
+        parts.timers.forget_next_due()
 
 
 @attrs.define(repr=False, eq=False)
@@ -430,6 +468,7 @@ OPERATIONS: dict[str, type[Operation[Any]]] = {
         Replay,
         Hold,
         Release,
+        Reschedule,
         DeleteTask,
         Purge,
         SetSchedule,

@@ -119,6 +119,10 @@ class Timers:
         """Note that `next_due` may be the time of a postponed task."""
         self.has_postponed = True
 
+    def forget_next_due(self) -> None:
+        """Have `next_due` read again, because it may be the old time of a task that was moved."""
+        self._is_due_known, self.has_changed = False, True
+
     def ask_for_housekeeping(self) -> None:
         """Have the worker's next transaction do the housekeeping. This does not wake the worker."""
         self.needs_housekeeping = True
