@@ -311,6 +311,13 @@ class BlockingQueue:
             return self.progress().get(check_name(task_id, "task_id"))
         return self._call_or_fall_back(lambda: queue.progress_of(task_id))
 
+    def set_max_concurrent_tasks(self, n: int) -> None:
+        """See `DurableQueue.set_max_concurrent_tasks`. This never waits, so a GUI can call it directly."""
+        if self.is_closed:
+            raise QueueClosedError("the queue is closed; make a new BlockingQueue")
+        with without_our_frames:
+            self.asynchronous.set_max_concurrent_tasks(n)
+
     def as_completed(
         self, task_ids: Iterable[str], *, timeout: Duration | None = None
     ) -> Generator[StoredTask, None, None]:

@@ -284,7 +284,7 @@ class QueueHealth:
         at: when the snapshot was taken.
         run_state: what the queue is doing.
         slots_used: how many slots are taken.
-        slots_allowed: how many there are.
+        slots_allowed: how many there are. After the number was lowered, more than these may still be taken.
         ready: how many tasks could start now if slots, limits and gates allowed it.
         scheduled: how many are due later.
         waiting: how many wait for a dependency.

@@ -136,6 +136,9 @@ class DurableQueue:
         tasks: the task functions, or a module that has them. A module stands for the task functions that it defines or
             imports, and may also be an item of the list.
         max_concurrent_tasks: how many tasks run at once. With an `AdaptiveConcurrency`, the queue chooses the number.
+            `set_max_concurrent_tasks` changes it later.
+        max_tasks_per_process: after how many attempts a process of ``run_in="process"`` is replaced by a new one. Use
+            it for a library that leaks memory. By default there is no limit.
         retention: how long completed tasks are kept. By default they stay until you `purge` them. A task also stays as
             long as a task that depends on it can still run or be retried.
         stop_grace: how long the end of the ``with`` block waits for running tasks before it interrupts them. By default
@@ -199,6 +202,7 @@ class DurableQueue:
         encryption: Keys | None = None,
         gates: Mapping[str, ManualGate] | None = None,
         log_tracebacks: bool = False,
+        max_tasks_per_process: int | None = None,
     ) -> None:
         check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
@@ -211,6 +215,8 @@ class DurableQueue:
             max_concurrent_tasks, durable_queue.AdaptiveConcurrency
         ):
             check_count(max_concurrent_tasks, "max_concurrent_tasks", at_least=1, at_most=MAX_SLOTS)
+        if max_tasks_per_process is not None:
+            check_count(max_tasks_per_process, "max_tasks_per_process", at_least=1)
         if max_interruptions is not None:
             check_count(max_interruptions, "max_interruptions", at_least=0)
         storage_retry_delay = check_delay(storage_retry_delay, "storage_retry_delay")
@@ -230,6 +236,7 @@ class DurableQueue:
             converter=converter,
             id_generator=id_generator,
             max_concurrent_tasks=max_concurrent_tasks,
+            max_tasks_per_process=max_tasks_per_process,
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
@@ -382,6 +389,25 @@ class DurableQueue:
             options: the options of `register`.
         """
         return handler_decorator(self.register, task_class, options)
+
+    def set_max_concurrent_tasks(self, n: int) -> None:
+        """Change how many tasks run at once. You can call this from any thread, also while the queue runs.
+
+        A higher number starts ready tasks at once. A lower number interrupts nothing: the next task starts when fewer
+        than `n` are running.
+
+        The number is a setting of this queue object. It is not stored, and does not reach a queue in another process.
+
+        Args:
+            n: the new value of `max_concurrent_tasks`. It also replaces an `AdaptiveConcurrency`, for good.
+
+        Raises:
+            TypeError: `n` is not an int.
+            ValueError: `n` is below 1 or above 1,000,000.
+        """
+        self._engine.check_open()
+        check_count(n, "max_concurrent_tasks", at_least=1, at_most=MAX_SLOTS)
+        self._engine.set_slots(n)
 
     def add_rate_limit(
         self,
@@ -1623,7 +1649,7 @@ class DurableQueue:
             from durable_queue._runners.process.pool import ProcessRunner
 
             pools = (runner for runner in self._engine.runners.all if isinstance(runner, ProcessRunner))
-            return next(pools, None) or ProcessRunner()
+            return next(pools, None) or ProcessRunner(self._engine.options.max_tasks_per_process)
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def _type_names(self, types: Collection[_Kind]) -> list[str]:

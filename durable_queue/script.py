@@ -49,7 +49,8 @@ def run(
         progress: by default a bar is drawn on a terminal and in a notebook. True always draws it, and False never does.
             If you pass a function, no bar is drawn. The function gets the number of tasks in each status whenever a
             number has changed, and is called in the thread that called `run`.
-        options: the options of `DurableQueue`, such as `max_concurrent_tasks`, except `retention` and `standby`.
+        options: the options of `DurableQueue`, such as `max_concurrent_tasks` and `max_tasks_per_process`, except
+            `retention` and `standby`.
 
     Raises:
         TaskFailedError: the call has failed, or a task that it has spawned. All other work is done first.

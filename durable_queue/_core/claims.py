@@ -316,7 +316,7 @@ class ReadyCache:
     def __init__(self, storage: StorageBoundary, slots: int = 0, running: Collection[str] = ()) -> None:
         self.childless: set[str] = set()
         self._storage = storage
-        self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
+        self.resize(slots)
         self._running = running
         self._order: list[StoredTask] = []
         self._by_id: dict[str, StoredTask] = {}
@@ -324,6 +324,10 @@ class ReadyCache:
         self._until: datetime | None = None
         self._is_all = False
         self._generation = 0
+
+    def resize(self, slots: int) -> None:
+        """Read enough for this many slots from the next read on."""
+        self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
 
     def clear(self) -> None:
         """Drop everything."""

@@ -90,7 +90,8 @@ SIGNATURES = {
     DurableQueue.__init__: (
         "storage, *, tasks, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
         "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
-        "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks"
+        "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks, "
+        "max_tasks_per_process"
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retries, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "
@@ -102,6 +103,7 @@ SIGNATURES = {
     DurableQueue.enqueue_all: "tasks, **options",
     DurableQueue.enqueue_chain: "tasks, **options",
     DurableQueue.enqueue_graph: "graph, *, key, group",
+    DurableQueue.set_max_concurrent_tasks: "n",
     DurableQueue.start: "*, paused",
     DurableQueue.pause: "",
     DurableQueue.resume: "",

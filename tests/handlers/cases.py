@@ -265,3 +265,13 @@ class Service:
     @timed
     def handle(self, task, context):
         return "done"
+
+
+async def meet(context, wait, folder, count):
+    """Return once so many tasks are in this function."""
+    context.report_progress(0, "waiting")
+    _touch(Path(folder, context.task_id))
+    while len(os.listdir(folder)) < int(count):  # noqa: PTH208 - the linter refuses `Path` in a coroutine
+        context.raise_if_cancelled()
+        await wait(asyncio.sleep(0.01))
+    return "met"

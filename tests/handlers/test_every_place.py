@@ -372,3 +372,27 @@ def test_the_decorator_needs_the_task_class(place):
     for queue in place.queue, place.queue.asynchronous:
         with pytest.raises(TypeError, match=r"@queue.handler\(TaskClass\)"):
             queue.handler(cases.as_function)
+
+
+@only_in("coroutine", "thread", "process")
+def test_a_higher_number_of_slots_runs_more_tasks_at_once(place, tmp_path, request):
+    """S3.9: none of the three ends before all have begun."""
+    request.addfinalizer(partial(place.queue.set_max_concurrent_tasks, 2))
+    ids = [place.begin(cases.meet, tmp_path, 3) for _ in range(2)] + [place.enqueue(cases.meet, tmp_path, 3)]
+    assert "all 2 are taken" in str(place.queue.explain(ids[2]))
+
+    place.queue.set_max_concurrent_tasks(3)
+
+    assert [place.wait(task_id).result for task_id in ids] == ["met"] * 3
+
+
+def test_a_lower_number_of_slots_interrupts_nothing(place, tmp_path, request):
+    """S3.9."""
+    request.addfinalizer(partial(place.queue.set_max_concurrent_tasks, 2))
+    ids = [place.begin(cases.meet, tmp_path, 3) for _ in range(2)]
+
+    place.queue.set_max_concurrent_tasks(1)
+    (tmp_path / "third").touch()
+
+    for task_id in ids:
+        assert_task(place.wait(task_id), "completed", result="met", attempts=1)

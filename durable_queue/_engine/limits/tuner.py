@@ -43,6 +43,7 @@ class SlotTuner:
 
     Attributes:
         decisions: the last changes, oldest first.
+        has_ended: whether the application has fixed the number since.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class SlotTuner:
         changed: Callable[[int], object],
     ) -> None:
         self.decisions: deque[ConcurrencyDecision] = deque(maxlen=DECISIONS_KEPT)
+        self.has_ended = False
         self._bounds = bounds
         self._clock = clock
         self._meter = meter
@@ -66,7 +68,7 @@ class SlotTuner:
     def started(self, taken: int) -> None:
         """Record the start of a task, given how many slots are now in use."""
         self._was_full |= taken >= self._pace.slots
-        if self._timer is None:
+        if self._timer is None and not self.has_ended:
             self._timer = self._clock.call_later(self._bounds.every, self._adjust)
 
     def stop(self) -> None:
@@ -75,8 +77,14 @@ class SlotTuner:
             self._timer.cancel()
             self._timer = None
 
+    def end(self) -> None:
+        """Stop adjusting for good; safe to call from any thread."""
+        self.has_ended = True
+
     def _adjust(self) -> None:
         self._timer = None
+        if self.has_ended:
+            return
         bounds = self._bounds
         samples = self._meter.since(self._samples_used)
         try:

@@ -62,6 +62,7 @@ class Options(NamedTuple):
     converter: cattrs.Converter | None
     id_generator: Callable[[], str] | None
     max_concurrent_tasks: int | AdaptiveConcurrency
+    max_tasks_per_process: int | None
     max_interruptions: int | None
     on_unknown_type: Literal["fail", "hold"] | None
     rerun_interrupted: bool
@@ -166,6 +167,11 @@ class Parts(ABC):
             ready=ready,
             housekeeping=self.housekeeping,
         )
+
+    def set_slots(self, count: int) -> None:
+        """Have this many slots from now on; safe to call from any thread."""
+        self.ready.resize(count)
+        self.slots.fix_count(count)
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

@@ -42,9 +42,9 @@ class Slots:
     """Begins attempts, and keeps them until their outcomes are stored.
 
     Attributes:
-        count: how many slots there are.
-        most: the largest value of `count`.
-        tuner: changes `count`; None if the application has fixed it.
+        count: how many slots there are. After it was lowered, there may be more attempts than slots.
+        most: the largest value that `count` can have until the next `fix_count`.
+        tuner: changes `count` until `fix_count` is called; None if the queue was made with a number.
         attempts: those that hold a slot, by task id.
         ended: those of them that have an outcome which no batch has taken.
         interrupted: the ids of the tasks that a stop has interrupted since the start, once their outcomes are stored.
@@ -76,7 +76,7 @@ class Slots:
             from durable_queue._engine.limits import tuner  # noqa: PLC0415 - most programs fix the number
 
             self.count, self.most = wanted.min, wanted.max
-            self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_count)
+            self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_tuned_count)
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.interrupted: list[str] = []
@@ -122,11 +122,19 @@ class Slots:
         return self._services.limiter.limits([attempt.task for attempt in staying])
 
     def fix_count(self, count: int) -> None:
-        """Have exactly this many slots from now on."""
-        self.count, self.tuner = count, None
-
-    def _set_count(self, count: int) -> None:
+        """Have exactly this many slots from now on; safe to call from any thread."""
+        self.most = count
+        if self.tuner is not None:
+            self.tuner.end()
         self.count = count
+        self._timers.wake_to_claim_threadsafe()
+
+    def _set_tuned_count(self, count: int) -> None:
+        assert self.tuner is not None
+        self.count = count
+        # Checked after the assignment, because another thread may call `fix_count` at any moment.
+        if self.tuner.has_ended:
+            self.count = self.most
         self._timers.wake_to_claim_threadsafe()
 
     # From a claim to the write of its outcome

@@ -80,15 +80,22 @@ class _Call:
 
 
 class ProcessRunner(Runner):
-    """Gives each attempt an idle process or a new one; the queue's slots bound their number."""
+    """Gives each attempt an idle process or a new one; the queue's slots bound their number.
 
-    def __init__(self) -> None:
+    Args:
+        max_attempts: after how many attempts a process is replaced; None for no limit.
+    """
+
+    def __init__(self, max_attempts: int | None) -> None:
+        self.max_attempts = max_attempts
         # While a spawned process imports the main module, it has only the second name.
         self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
         self.first_directory = _current_directory()
         self.children: set[_Child] = set()
         # Shared with the children's threads: whoever removes a child from it decides what becomes of that child.
         self.idle: list[_Child] = []
+        # The `gone` of each process that has had its `max_attempts`, until an attempt takes that process's place.
+        self.retired: list[asyncio.Event] = []
         self._grace_ends: float | None = None
 
     def check(self, host: RunnerHost, task_type: TaskType) -> None:
@@ -161,6 +168,9 @@ class ProcessRunner(Runner):
             try:
                 child, is_new = self.idle.pop(), False
             except IndexError:
+                if self.retired:
+                    # Otherwise processes that are slow to exit would pile up, with all that they have leaked.
+                    await self.retired.pop().wait()
                 child, is_new = _Child(self), True
             await child.run(call)
             if call.error is None:
@@ -191,6 +201,8 @@ class ProcessRunner(Runner):
         return began + EXIT_SECONDS if grace_ends is None else max(grace_ends, began + MIN_EXIT_SECONDS)
 
     def stop(self) -> None:
+        # The next start may be in another event loop.
+        self.retired.clear()
         for child in self.children.copy():
             child.end(kill=not child.leave_idle())
 
@@ -218,6 +230,7 @@ class _Child:
         self._lock = threading.Lock()
         self._running: tuple[ProcessGroup, subprocess.Popen[bytes]] | None = None
         self._is_ending = False
+        self._attempts = 0
         threading.Thread(target=self._main, name="durable_queue process", daemon=True).start()
         pool.children.add(self)
 
@@ -234,7 +247,13 @@ class _Child:
                 if call.has_result and call.backend.is_cancel_requested:
                     return
             raise
-        if call.error is None and not self._is_ending:
+        if call.error is not None or self._is_ending:
+            return
+        self._attempts += 1
+        if self._attempts == self._pool.max_attempts:
+            self.end(kill=False)
+            self._pool.retired.append(self.gone)
+        else:
             self._pool.idle.append(self)
 
     def leave_idle(self) -> bool:

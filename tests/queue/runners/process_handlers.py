@@ -13,6 +13,8 @@ from pathlib import Path
 
 import attrs
 
+import durable_queue
+
 
 @attrs.frozen
 class Call:
@@ -137,3 +139,22 @@ def flush_at_exit(task, context):
         while not file.with_name("go").exists():
             time.sleep(0.01)
         file.with_name("sent").touch()
+
+
+@durable_queue.task(run_in="process", cache="arguments")
+def cached_pid() -> int:
+    return os.getpid()
+
+
+@durable_queue.task(run_in="process")
+def numbered_pid(folder: str, number: int) -> int:
+    """Fail for each number but 0, unless there is a file "go"."""
+    with Path(folder, "calls").open("a") as calls:
+        calls.write(str(number))
+    assert number == 0 or Path(folder, "go").exists()
+    return os.getpid()
+
+
+@durable_queue.task
+def pids_of_three(folder: str) -> list[int]:
+    return [numbered_pid.bind(folder, number).output for number in range(3)]
