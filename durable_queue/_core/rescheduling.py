@@ -29,7 +29,7 @@ async def reschedule(tx: Transaction, task: StoredTask, at: datetime | None, pri
         )
     if task.status.is_terminal:
         raise TaskStateError(
-            f"task {task.id!r} is {task.status.value}, so it cannot be rescheduled; use retry to run it again"
+            f"task {task.id!r} is {task.status.value}, so it cannot be rescheduled; retry it to run it again"
         )
     if at is not None:
         _check_time(task, max(at, tx.now))
@@ -52,7 +52,9 @@ def _check_time(task: StoredTask, at: datetime) -> None:
         )
     else:
         return
-    raise TaskStateError(f"task {task.id!r} {state}, so it has no start time to change; only its priority")
+    raise TaskStateError(
+        f"task {task.id!r} {state}, so it has no start time; only its priority can be changed"
+    )
 
 
 async def _move(tx: Transaction, task: StoredTask, at: datetime | None) -> StoredTask:

@@ -171,3 +171,24 @@ async def test_attributes_of_its_own_are_left_alone(subclass_with, wrap, mixin):
     async with wrap(inner) as storage, queue_over(storage):
         assert "json" in inner.capabilities
         assert inner.identity == "login"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", stores.ALL)
+async def test_rescheduled_tasks_start_in_their_new_order(tmp_path, wrap, name):
+    ran, hour = [], timedelta(hours=1)
+
+    async def handle(task, context):
+        ran.append(context.task_id)
+
+    async with wrap(stores.ALL[name](tmp_path)()) as storage, queue_over(storage, handle) as queue:
+        await queue.pause()
+        never, second = await queue.enqueue_all([Job()] * 2)
+        first = await queue.enqueue(Job(), delay=hour)
+
+        await queue.reschedule(never, delay=hour)
+        await queue.reschedule(first, delay=0, priority=1)
+        await queue.resume()
+        await queue.drain()
+
+        assert ran == [first, second]

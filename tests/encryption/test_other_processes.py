@@ -210,3 +210,14 @@ async def test_a_program_without_the_key_replaces_nothing(open_with, consumer, k
         await (await open_with(keys)).enqueue(echo.bind(SECRET), deduplication_key="k", replace=True)
 
     assert (await consumer.get_task(task_id)).payload == {"text": "kept"}
+
+
+async def test_a_caller_without_a_key_asks_for_an_extra_run(programs, open_with, consumer):
+    """S6.14, S19.3."""
+    planned = await consumer.schedule("hourly", echo.bind(SECRET), every=HOUR)
+    caller = await open_with(None)
+
+    extra = await programs.answer(caller.reschedule(planned.task_id, delay=0))
+
+    assert await consumer.result(extra) == SECRET
+    assert (await caller.get_task(extra)).is_encrypted

@@ -256,3 +256,45 @@ async def test_a_standby_that_has_come_to_lack_a_key_names_it(make, clock, caplo
         await anext(failures)
 
     assert f"cannot take over: the storage is encrypted with the key {new.ids[0]}" in caplog.text
+
+
+@pytest.mark.parametrize("keys", [None, other, both], ids=["none", "other", "newer"])
+async def test_reschedule_needs_no_key(make, storage, keys):
+    """S6.12, S6.13, S6.14, S27.5: an extra run has the payload of its schedule as that is stored."""
+    right, holder = make(both), make(keys)
+    planned = await make(old).schedule("hourly", echo.bind(SECRET), every=HOUR)
+    root = await right.enqueue(join.bind([echo.bind(SECRET).output]), delay=HOUR)
+
+    await holder.reschedule(root, delay=0, priority=1)
+    extra = await holder.reschedule(planned.task_id, delay=0)
+
+    assert all(task.is_encrypted for task in await storage.get_all())
+    await run_all(right)
+    assert (await right.get_task(extra)).result == SECRET
+    assert [(task.status.value, task.priority) for task in await right.get_tasks()] == [
+        ("pending", 0),
+        *[("completed", 1)] * 2,
+        ("completed", 0),
+    ]
+
+
+async def test_an_extra_run_survives_a_rotation(make):
+    """S6.14."""
+    planned = await make(old).schedule("hourly", echo.bind(SECRET), every=HOUR)
+    extra = await make(None).reschedule(planned.task_id, delay=0)
+
+    await make(both).reencrypt()
+
+    async with make(new) as queue:
+        assert await queue.result(extra) == SECRET
+
+
+async def test_no_plain_extra_run_is_added_to_an_encrypted_store(make, storage):
+    """S6.14, S27.4: the schedule is older than the encryption."""
+    planned = await make(None).schedule("hourly", echo.bind("a"), every=HOUR)
+    await make(old).enqueue(echo.bind("b"))
+
+    with pytest.raises(EncryptionError, match="has no key"):
+        await make(None).reschedule(planned.task_id, delay=0)
+
+    assert (await storage.get(await make(old).reschedule(planned.task_id, delay=0))).is_encrypted

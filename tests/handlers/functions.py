@@ -6,10 +6,12 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import date
+from pathlib import Path
 
 from durable_queue import TaskContext, task
 from durable_queue_sqlite import SqliteEffects
 from tests.handlers.cases import Case
+from tests.waiting import until
 
 
 @dataclass
@@ -144,5 +146,12 @@ class Greeter:
         return [self.greet.bind(name).output for name in names]
 
 
+@task
+def waiting_parent(file: str) -> Leaf:
+    TaskContext.current().report_progress(0)
+    until(Path(file).exists)
+    return join.bind([leaf.bind(1).output]).output
+
+
 ALL = [leaf, join, tree, describe, spawning, chain, misplaced, marking]
-ALL += [named, told, keyword_parent, dropping, raising, marking_with, unchanged]
+ALL += [named, told, keyword_parent, dropping, raising, marking_with, unchanged, waiting_parent]

@@ -118,3 +118,17 @@ def test_the_result_of_a_marker_is_checked(place, run, caplog):
     assert_task(wrong, "failed", error_type="PayloadError")
     assert_task(omitted, "completed", result=1)
     assert "marker of 'marking_with' has no result, but the function returns int" in caplog.text
+
+
+@only_in("thread", "process", "dask")
+def test_the_children_get_a_priority_that_was_changed_during_the_attempt(place, run, tmp_path):
+    """S6.13."""
+    root = place.queue.enqueue(functions.waiting_parent.bind(str(tmp_path / "go")), group="moved")
+    until(lambda: place.queue.progress_of(root))
+
+    place.queue.reschedule(root, priority=5)
+    (tmp_path / "go").touch()
+    place.wait(root)
+
+    tasks = place.queue.get_tasks(group="moved")
+    assert [(task.status.value, task.priority) for task in tasks] == [("completed", 5)] * 3

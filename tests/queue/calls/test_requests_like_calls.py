@@ -11,6 +11,7 @@ from durable_queue import (
     MemoryQueueStorage,
     TaskStatus,
 )
+from durable_queue.testing import FAKE_START
 from tests.queue.common import HOUR, run_all, tries
 from tests.queue.handlers import fail, hand_off, succeed
 from tests.queue.two_programs import POLL
@@ -29,6 +30,9 @@ CALLS = {
     "replay": lambda queue: queue.replay(reason=DeadReason.ATTEMPTS),
     "hold": lambda queue: queue.hold(group="g"),
     "release": lambda queue: queue.release("held"),
+    "reschedule": lambda queue: queue.reschedule("later", delay=2 * HOUR, priority=3),
+    "reschedule run_at": lambda queue: queue.reschedule("held", run_at=FAKE_START),
+    "reschedule refused": lambda queue: queue.reschedule("away", delay=0, priority=3),
     "delete": lambda queue: queue.delete("done"),
     "delete refused": lambda queue: queue.delete("later"),
     "purge": lambda queue: queue.purge(statuses={TaskStatus.COMPLETED, TaskStatus.FAILED}),

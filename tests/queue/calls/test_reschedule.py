@@ -13,6 +13,8 @@ from tests.queue.common import (
     MINUTE,
     TICK,
     assert_task,
+    atomic_only,
+    leave_running,
     memory_only,
     next_times,
     recorded,
@@ -133,8 +135,8 @@ async def test_a_parked_task_keeps_its_new_time_for_the_program_that_can_run_it(
     [
         ("running", "is running, so it has no start time"),
         ("handed off", "is handed off, so it has no start time"),
-        ("failed", "is failed.*use retry"),
-        ("cancelled", "is cancelled.*use retry"),
+        ("failed", "is failed.*retry it"),
+        ("cancelled", "is cancelled.*retry it"),
         ("completed", "has completed.*enqueue a new one"),
     ],
 )
@@ -276,6 +278,18 @@ async def test_the_end_of_an_attempt_keeps_the_new_priority(queue, handler, end)
         assert_task(await queue.get_task(task_id), "retryScheduled", priority=8)
 
 
+async def test_a_recovery_keeps_the_new_priority(make_queue, storage):
+    """S6.13."""
+    queue = make_queue(work=succeed)
+    task_id = await queue.enqueue(Work(), retry_policy=tries(2, HOUR))
+    await leave_running(storage, task_id)
+
+    await queue.reschedule(task_id, priority=7)
+    await queue.start()
+
+    assert_task(await queue.get_task(task_id), "retryScheduled", priority=7)
+
+
 # Schedules
 
 
@@ -311,6 +325,7 @@ async def test_an_extra_run_starts_at_once_with_the_call_of_the_next_run(queue, 
     assert notes.ran == [(0, 1), (1, 1), (2, 2)]
 
 
+@atomic_only
 async def test_an_extra_run_expires_counted_from_the_call(queue, clock):
     """S6.14."""
     queue.register(Work, succeed)
@@ -320,7 +335,7 @@ async def test_an_extra_run_expires_counted_from_the_call(queue, clock):
 
     await advance(queue, clock, HOUR)
 
-    assert_task(await queue.wait(extra), "cancelled", error_type="TaskExpiredError")
+    assert_task(await queue.get_task(extra), "cancelled", error_type="TaskExpiredError")
     assert await queue.schedules() == [planned]
 
 

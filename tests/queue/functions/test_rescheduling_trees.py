@@ -2,12 +2,14 @@
 
 import asyncio
 
+import attrs
 import pytest
 
-from durable_queue import TaskStateError
+from durable_queue import MemoryQueueStorage, TaskStateError, task
 from durable_queue.testing import advance
-from tests.queue.common import DAY, HOUR, TICK, atomic_only
+from tests.queue.common import DAY, HOUR, TICK, atomic_only, memory_only
 from tests.queue.functions.samples import (
+    ALL,
     calls,
     echo,
     fetch,
@@ -153,3 +155,62 @@ async def test_the_tasks_that_a_running_attempt_adds_get_the_new_priority(queue,
 
     found = {task.payload.get("url", task.type): task.priority for task in await queue.get_tasks()}
     assert found == {"given": new, "total": new, "same": new, "spawned": new, "other": 1}
+
+
+@atomic_only
+async def test_a_task_whose_limit_key_is_not_known_yet_follows_the_new_order(make_queue):
+    """S6.13: a key that comes from an output is computed only when its task is ready."""
+
+    @task(max_concurrent=1, limit_by=lambda host: host)
+    async def visit(host: str, n: int) -> None:
+        calls.append(n)
+
+    queue = make_queue(tasks=[*ALL, visit])
+    host = echo.bind("a")
+    ids = await queue.enqueue_all([host, gated.bind("x"), *(visit.bind(host.output, n) for n in range(4))])
+    async with queue:
+        await eventually(lambda: calls)
+        await queue.reschedule(ids[2], priority=-1)
+        await queue.reschedule(ids[5], priority=1)
+        gates["x"].set()
+        await queue.drain()
+
+    assert calls[2:] == [3, 1, 2, 0]
+
+
+@atomic_only
+async def test_a_cached_call_completes_at_its_new_time(make_queue, clock):
+    """S6.12."""
+
+    @task(cache_by=lambda n: n)
+    async def known(n: int) -> None: ...
+
+    async with make_queue(tasks=[*ALL, known]) as queue:
+        await run(queue, known.bind(1))
+        _, stays, moves = await queue.enqueue_all([gated.bind("x"), known.bind(1), known.bind(1)])
+        await eventually(lambda: calls)
+        await queue.reschedule(moves, delay=HOUR)
+        gates["x"].set()
+        await advance(queue, clock, DAY)
+
+        first, second = await queue.wait_all([stays, moves])
+    assert (second.skipped, second.updated_at - first.updated_at) == (True, HOUR)
+
+
+class DropsFactsOfCalls(MemoryQueueStorage):
+    async def apply(self, changes):
+        dropped = {"call_form": None, "is_input": False, "has_turn_time": False}
+        await super().apply([attrs.evolve(one, task=attrs.evolve(one.task, **dropped)) for one in changes])
+
+
+@memory_only
+async def test_delayed_inputs_move_on_an_adapter_that_drops_their_marks(make_queue):
+    """S6.12."""
+    async with make_queue(storage=DropsFactsOfCalls(), tasks=ALL) as queue:
+        root = await queue.enqueue(report(fetch.bind("a"), later("b")), delay=60)
+
+        await queue.reschedule(root, delay=DAY)
+        await queue.reschedule(root, delay=0)
+        await queue.drain()
+
+    assert calls == ["a"]
