@@ -92,7 +92,10 @@ async def test_a_retry_or_a_postponed_task_moves_too(queue, clock, hours, postpo
     task_id = await queue.enqueue(Work(), expires_in=MINUTE)
     await run_all(queue)
 
+    await queue.pause()
     await queue.reschedule(task_id, delay=hours * HOUR)
+    assert_task(await queue.get_task(task_id), "retryScheduled", next_attempt_at=clock.now() + hours * HOUR)
+    await queue.resume()
     await advance(queue, clock, DAY)
 
     assert starts[1:] == [(hours * HOUR, 1 if postpones else 2)]
