@@ -27,6 +27,7 @@ from durable_queue import (
 
 DATABASE = "downloads.db"
 COLUMNS = ("Address", "Status", "Details")
+AT_ONCE, MOST_AT_ONCE = 2, 8
 GRACE = timedelta(minutes=1)
 NO_GRACE = timedelta(0)
 FINISHING = "Finishing... Close this window to interrupt the downloads."
@@ -88,7 +89,7 @@ class Downloads:
     """What a window shows and does. The coroutines run in the queue's loop; any thread may read the attributes.
 
     Attributes:
-        rows: the texts of the columns by task id, newest first; replaced, never changed in place.
+        rows: the texts of the columns by task id, newest first below those moved up; replaced, never changed in place.
         notice: the text of the status line.
         raised: how often the window was asked to come to the front; it stays hidden while this is 0.
     """
@@ -101,6 +102,7 @@ class Downloads:
         self.queue = queue
         self.commands = {"Pause queue": self.pause_queue, "Resume queue": self.resume_queue}
         self.row_commands = {
+            "Move up": self.move_up,
             "Pause": self.pause,
             "Resume": self.resume,
             "Cancel": self.cancel,
@@ -150,6 +152,7 @@ class Downloads:
 
     async def _read_rows(self) -> list[StoredTask]:
         tasks = await self.queue.get_tasks(type="download", newest_first=True, limit=100)
+        tasks.sort(key=lambda task: 0 if task.status.is_terminal else -task.priority)
         self.rows = {task.id: (task.name or task.id, status_of(task), self._details(task)) for task in tasks}
         return tasks
 
@@ -208,6 +211,13 @@ class Downloads:
         """Start downloads again."""
         await self.queue.resume()
         self.notice = ""
+
+    async def move_up(self, task_id: str) -> None:
+        """Let a download start before all the others that wait."""
+        highest = max(task.priority for task in await self._read_rows())
+        await self.queue.reschedule(task_id, priority=highest + 1)
+        self.notice = ""
+        await self._read_rows()
 
     async def pause(self, task_id: str) -> None:
         """Stop one download until it is resumed, also across a restart."""

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
 
-from downloads import COLUMNS, DATABASE, FINISHING, NO_GRACE, Downloads
+from downloads import AT_ONCE, COLUMNS, DATABASE, FINISHING, MOST_AT_ONCE, NO_GRACE, Downloads
 from PySide6 import QtCore, QtWidgets
 from qasync import QEventLoop  # type: ignore[import-untyped, unused-ignore]
 
@@ -34,6 +34,9 @@ class Window(QtWidgets.QWidget):
             bar.addAction(text, partial(self._begin, command))
         for text, row_command in downloads.row_commands.items():
             bar.addAction(text, partial(self._for_selection, row_command))
+        self.at_once = QtWidgets.QSpinBox(prefix="At once: ", minimum=1, maximum=MOST_AT_ONCE, value=AT_ONCE)
+        self.at_once.valueChanged.connect(downloads.queue.set_max_concurrent_tasks)
+        bar.addWidget(self.at_once)
         self.table = QtWidgets.QTreeWidget()
         self.table.setHeaderLabels(COLUMNS)
         self.table.setRootIsDecorated(False)
@@ -82,6 +85,11 @@ class Window(QtWidgets.QWidget):
             if task_id not in self.items:
                 self.items[task_id] = QtWidgets.QTreeWidgetItem()
                 self.table.insertTopLevelItem(index, self.items[task_id])
+            elif (item := self.items[task_id]) is not self.table.topLevelItem(index):
+                current = self.table.currentItem()
+                self.table.takeTopLevelItem(self.table.indexOfTopLevelItem(item))
+                self.table.insertTopLevelItem(index, item)
+                self.table.setCurrentItem(current)
             for column, text in enumerate(texts):
                 self.items[task_id].setText(column, text)
 
@@ -105,7 +113,7 @@ def main() -> None:
     """Run until the window is closed."""
     app = QtWidgets.QApplication()
     storage = SqliteQueueStorage(DATABASE)
-    downloads = Downloads(DurableQueue(storage, max_concurrent_tasks=2, standby=True))
+    downloads = Downloads(DurableQueue(storage, max_concurrent_tasks=AT_ONCE, standby=True))
     window = Window(downloads)
     gc.freeze()  # full collections skip what exists by now; each would pause the window for about 25 ms
     app.setQuitOnLastWindowClosed(False)  # the queue needs the loop in order to close

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from tkinter import ttk
 
-from downloads import COLUMNS, DATABASE, NO_GRACE, Downloads
+from downloads import AT_ONCE, COLUMNS, DATABASE, MOST_AT_ONCE, NO_GRACE, Downloads
 
 from durable_queue import BlockingQueue, StorageError, stop_on_signals
 from durable_queue_sqlite import SqliteQueueStorage
@@ -37,6 +37,11 @@ class Window(tk.Tk):
             ttk.Button(bar, text=text, command=partial(self._begin, command)).pack(side="left")
         for text, row_command in self.downloads.row_commands.items():
             ttk.Button(bar, text=text, command=partial(self._for_selection, row_command)).pack(side="left")
+        ttk.Label(bar, text="At once:", padding=(6, 0)).pack(side="left")
+        self.at_once = ttk.Spinbox(bar, from_=1, to=MOST_AT_ONCE, width=2, state="readonly")
+        self.at_once.set(AT_ONCE)
+        self.at_once["command"] = lambda: queue.set_max_concurrent_tasks(int(self.at_once.get()))
+        self.at_once.pack(side="left")
         self.table = ttk.Treeview(self, columns=COLUMNS, show="headings")
         for column, width in zip(COLUMNS, (340, 120, 340), strict=True):
             self.table.heading(column, text=column, anchor="w")
@@ -90,12 +95,14 @@ class Window(tk.Tk):
                 self.table.insert("", index, id=task_id, values=texts)
             elif texts != self.rows[task_id]:
                 self.table.item(task_id, values=texts)
+        if list(rows) != list(self.rows):
+            self.table.set_children("", *rows)
         self.rows = rows
 
 
 def main() -> None:
     """Run until the window is closed."""
-    queue = BlockingQueue(SqliteQueueStorage(DATABASE), max_concurrent_tasks=2, standby=True)
+    queue = BlockingQueue(SqliteQueueStorage(DATABASE), max_concurrent_tasks=AT_ONCE, standby=True)
     window = Window(queue)
     with ExitStack() as cleanup:
         cleanup.callback(queue.close, grace=NO_GRACE)

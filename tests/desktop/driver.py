@@ -37,9 +37,17 @@ class Tk:
         self.window.table.selection_set(self.window.table.get_children()[row])
 
     def click(self, text):
-        [button] = [child for child in self.window.address.master.winfo_children() if child["text"] == text]
+        bar = self.window.address.master.winfo_children()
+        [button] = [child for child in bar if child.winfo_class() == "TButton" and child["text"] == text]
         for event in ("<Enter>", "<ButtonPress-1>", "<ButtonRelease-1>", "<Leave>"):
             button.event_generate(event)
+
+    def selected(self):
+        return [self.window.table.index(item) for item in self.window.table.selection()]
+
+    def spin(self, step):
+        self.window.at_once.event_generate("<<Increment>>" if step > 0 else "<<Decrement>>")
+        return int(self.window.at_once.get())
 
     # Xvfb has no window manager, so these do what one would.
 
@@ -84,6 +92,13 @@ class Qt:
 
     def click(self, text):
         self.buttons[text].click()
+
+    def selected(self):
+        return [self.window.table.indexOfTopLevelItem(item) for item in self.window.table.selectedItems()]
+
+    def spin(self, step):
+        self.window.at_once.stepBy(step)
+        return self.window.at_once.value()
 
     def minimize(self):
         self.window.showMinimized()

@@ -92,14 +92,40 @@ def test_a_paused_download_stays_paused_and_resumes_where_it_was(start, server, 
     program.ends_cleanly()
 
 
+def test_move_up_and_the_number_of_downloads(start, server):
+    program = start("slow1", "slow2", "slow3", "slow4", "slow5", "slow6")
+    program.shows(slow1="running", slow2="running", slow6="pending")
+    for name, rows in ("slow5", "564321"), ("slow4", "456321"):
+        program.click("Move up", name)
+        until(lambda: "".join(row[-1] for row in program.rows()), rows.__eq__)
+        assert program.do("selected") == [0]
+
+    assert program.do("spin", 1) == 3
+    program.shows(slow4="running 50%", slow5="pending", slow3="pending")
+
+    assert program.do("spin", -1) == 2
+    program.click("Cancel", "slow4")
+    program.shows(slow4="cancelled", slow1="running", slow2="running")
+    program.click("Why not?", "slow5")
+    program.says("all 2 are taken, and it is the next")
+    program.click("Move up", "slow4")
+    program.says("cancelled")
+    server.release.set()
+    program.shows(**{f"slow{number}": "completed" for number in (1, 2, 3, 5, 6)})
+    assert list(program.rows()) == [f"slow{number}" for number in range(6, 0, -1)]
+    program.do("close")
+    program.ends_cleanly()
+
+
 def test_the_window_responds_while_a_call_waits_for_the_file(start, server, tmp_path):
     program = start("first")
     program.shows(first="completed")
     with closing(sqlite3.connect(tmp_path / "downloads.db", timeout=30)) as other:
         other.execute("BEGIN IMMEDIATE")
         program.add(server.url("second"))
-        for _ in range(5):
+        for number in range(3, 8):
             assert list(program.rows()) == ["first"]
+            assert program.do("spin", 1) == number
 
     program.shows(second="completed")
 
