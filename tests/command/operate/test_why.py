@@ -14,6 +14,7 @@ from tests.command.operate.support import (
     PAST,
     THEN,
     Mail,
+    cancelled_mail,
     execute,
     nightly,
     states,
@@ -259,3 +260,12 @@ def test_a_thread_that_goes_on_after_its_timeout_is_stuck(cli, monkeypatch, capl
     assert status == 1
     assert "its timeout has passed, but its thread goes on. Only the end of the program" in said
     assert "Nothing is stuck" not in said
+
+
+def test_it_says_that_the_retry_starts_a_delayed_task_early(cli):
+    """S6.15."""
+    store(cancelled_mail())
+
+    _, output, _ = cli("why q.db mail")
+
+    assert output.endswith(", but a retry makes it due at once:\n  durable-queue retry q.db mail\n")
