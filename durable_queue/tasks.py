@@ -12,7 +12,7 @@ from typing import Any, Literal, cast, get_args
 
 import attrs
 
-from durable_queue._compat.records import guess_attempts_reset, guess_kind, unpickle
+from durable_queue._compat.records import guess_attempts_reset, guess_has_turn_time, guess_kind, unpickle
 from durable_queue._util import envelope, json_text
 from durable_queue._util.json_text import JsonText, Reader, Unordered, as_object, stored_text, text_list
 from durable_queue._util.templates import is_template, output_ids
@@ -177,6 +177,11 @@ def kind_of(failure: TaskFailure | None) -> FailureKind | None:
 def were_attempts_reset(task: StoredTask) -> bool:
     """Whether the attempts of a failed or postponed task were ever set back, also if that fact was not stored."""
     return task.attempts_reset or guess_attempts_reset(task)
+
+
+def has_time_of_user(task: StoredTask, user: StoredTask) -> bool:
+    """Whether an input has its time from a task that needs it, also if that fact was not stored."""
+    return task.has_turn_time or guess_has_turn_time(task, user)
 
 
 def _id_set(ids: Iterable[str]) -> frozenset[str]:

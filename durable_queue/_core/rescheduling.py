@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from datetime import datetime
 
-from durable_queue._compat.records import guess_has_turn_time
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
@@ -13,7 +12,7 @@ from durable_queue._ordering import can_expire
 from durable_queue._times import utc_time
 from durable_queue.clock import EPOCH
 from durable_queue.errors import TaskStateError
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus, has_time_of_user
 
 
 async def reschedule(tx: Transaction, task: StoredTask, at: datetime | None, priority: int | None) -> None:
@@ -73,15 +72,13 @@ async def _move(tx: Transaction, task: StoredTask, at: datetime | None) -> Store
 async def _inputs_to_move(tx: Transaction, task: StoredTask, at: datetime | None) -> list[StoredTask]:
     """Return the inputs of a task, at any depth, that get the time `at` with it."""
 
-    def has_turn_time(one: StoredTask) -> bool:
-        return one.has_turn_time or guess_has_turn_time(one, task)
-
     def is_unstarted_input(one: StoredTask) -> bool:
         is_unstarted = one.status in (TaskStatus.PENDING, TaskStatus.WAITING) and one.children is None
-        return is_unstarted and not one.outlasts and (one.is_owned or one.is_input or has_turn_time(one))
+        is_input = one.is_owned or one.is_input or has_time_of_user(one, task)
+        return is_unstarted and is_input and not one.outlasts
 
     inputs = {one.id: one async for one in walk(tx, [task], is_unstarted_input)}
-    movable = [one for one in inputs.values() if one.next_attempt_at is None or has_turn_time(one)]
+    movable = [one for one in inputs.values() if one.next_attempt_at is None or has_time_of_user(one, task)]
     new = at or EPOCH
     earlier = [one for one in movable if (one.next_attempt_at or EPOCH) > new]
     later = [one for one in movable if (one.next_attempt_at or EPOCH) < new]
