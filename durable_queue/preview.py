@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from datetime import datetime
 from typing import TypeVar
 
@@ -92,6 +92,11 @@ class Preview:
         except BaseException:
             self._tx.undo(mark)
             raise
+
+
+async def try_rule(preview: Preview, rule: Callable[[Transaction], Awaitable[_T]]) -> _T:
+    """Try out a change for which `Preview` has no method. This is for the library's own modules."""
+    return await preview._try(rule(preview._tx))  # noqa: SLF001 - the same module
 
 
 async def retry_keeping_time(

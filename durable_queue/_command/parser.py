@@ -293,6 +293,22 @@ class Parser:
         add("--type", metavar="T", type=_name, help="with --all: only this task type")
 
         add = self._on_file(
+            "reschedule",
+            "change the start time or the priority of a task",
+            "Holds, gates, limits and dependencies still apply. "
+            "For the next run of a schedule, --delay 0 adds an extra run.",
+        )
+        add("task", metavar="TASK", type=_name, help=_TASK)
+        add("--delay", metavar="TIME", type=_delay, help="due this long from now, such as 10m; 0 is now")
+        add(
+            "--priority",
+            metavar="N",
+            type=_number(-(2**31), 2**31 - 1),
+            help="the new priority; higher starts first, and N may be negative",
+        )
+        add("-n", "--dry-run", action="store_true", help="only show what would change")
+
+        add = self._on_file(
             "purge",
             "delete old tasks that have ended",
             "Those that an unfinished task needs stay. Old cached results go with the completed tasks.",
@@ -476,6 +492,14 @@ def _status(text: str) -> str:
 def _grace(text: str) -> timedelta:
     # Seconds need no unit, as in `stop_grace` and in the settings of supervisors.
     return _duration(f"{text}s" if text.replace(".", "", 1).isdecimal() and text != "0" else text)
+
+
+def _delay(text: str) -> timedelta:
+    from durable_queue._times import MAX_WAIT
+
+    if (delay := _duration(text)) > MAX_WAIT:
+        raise argparse.ArgumentTypeError(f"must be at most {MAX_WAIT.days} days")
+    return delay
 
 
 def _duration(text: str) -> timedelta:

@@ -3,6 +3,7 @@
 - `finding` says which tasks a typed text means, and `selection` which tasks some filters match.
 - `advising` says which remedies apply to a task. `holds` finds the holds in its way.
 - `change` changes one task, and `changing` changes many. `reach` finds what a change does to the tree of a task.
+- `rescheduling` tries out another time or priority, and starts work ahead of its time.
 - `overview` sums up a whole queue, and `timeline` says when each task of a tree waited and ran.
 - `needs` finds the failures that are not worth a retry.
 - `reading` and `trees` read records for those reports, with a limit on the number of reads.

@@ -18,7 +18,7 @@ from durable_queue._operator.selection import STATES, Selection
 from durable_queue._util.checks import check_name
 from durable_queue.tasks import StoredTask
 from durable_queue.web._chart import PERIODS, Period
-from durable_queue.web._verbs import ALL_VERBS, VERBS, Verb
+from durable_queue.web._verbs import ALL_VERBS, VERBS, Start, Verb
 
 T = TypeVar("T")
 
@@ -60,7 +60,7 @@ class Query:
         """Return an id or a name, or None if it is blank."""
         return self.text(name) if name in self else None
 
-    def verb(self, name: str = "verb") -> Verb:
+    def verb(self, name: str = "verb") -> Verb | Start:
         """Return a change."""
         return self._choice(name, ALL_VERBS)
 

@@ -29,6 +29,7 @@ from durable_queue.web._html import environment
 from durable_queue.web._pages import Context, Pages
 from durable_queue.web._reports import Reports
 from durable_queue.web._source import Source
+from durable_queue.web._verbs import Start
 
 SECURITY_HEADERS = {
     "Content-Security-Policy": (
@@ -116,9 +117,7 @@ class Dashboard:
 
         context = await self._source.read(work)
         if "done" in query:
-            context["notice"] = (
-                f"{query.verb('done').participle} {display.describe_count(query.count(), 'task')}."
-            )
+            context["notice"] = query.verb("done").notice(query.count())
         return self._render(read.__name__, context)
 
     async def _change(self, request: Request) -> Response:
@@ -131,6 +130,8 @@ class Dashboard:
                 task_id, shown = query.text("id"), query.optional("show")
                 answer = await self._source.change(lambda queue: verb.call(queue, task_id))
                 count = int(answer) if isinstance(answer, int) else 1
+                if isinstance(verb, Start):
+                    return RedirectResponse(url("task", id=answer, done=verb.name, count=count), 303)
                 page, shown = ("schedules", None) if "schedule" in query else ("task", shown or task_id)
                 return RedirectResponse(url(page, id=shown, done=verb.name, count=count), 303)
             change, selection, newest = (

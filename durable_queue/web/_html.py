@@ -18,7 +18,7 @@ from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
 from durable_queue.web._address import origin_of, url
 from durable_queue.web._chart import PERIODS
-from durable_queue.web._verbs import VERBS
+from durable_queue.web._verbs import RUN_NOW, VERBS
 
 _MAX_JSON = 200_000
 
@@ -38,6 +38,7 @@ def environment() -> jinja2.Environment:
         url=url,
         origin_of=origin_of,
         PERIODS=PERIODS,
+        RUN_NOW=RUN_NOW,
         SKIPPED=display.SKIPPED,
         Status=TaskStatus,
         VERBS=VERBS,

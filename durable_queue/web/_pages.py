@@ -24,7 +24,7 @@ from durable_queue.web._address import Query, url
 from durable_queue.web._cache import COST_PER_SECOND, COUNTED_PER_RECORD, Cache
 from durable_queue.web._graph import Graph
 from durable_queue.web._layout import draw
-from durable_queue.web._verbs import RELEASE, VERBS, buttons_for
+from durable_queue.web._verbs import RELEASE, VERBS, buttons_for, start_for
 
 Context: TypeAlias = dict[str, Any]
 
@@ -127,6 +127,7 @@ class Pages:
             "explanation": explanation,
             "ancestors": await ancestors_of(records, task),
             "needs": [one for one in task.own_dependencies if one not in task.added_dependencies],
+            "start": start_for(task, cause, engine_of(queue).clock.now()),
             "verbs": buttons_for(task, advice),
             "progress": progress,
             "failures": list(dict.fromkeys(filter(None, (task.last_failure, *reversed(task.failures))))),

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
+from datetime import datetime
 
 import attrs
 
 from durable_queue._operator.advising import Advice, offers_for
 from durable_queue._operator.change import Change, cancel_and_count, retry_with_causes
+from durable_queue._operator.display import describe_count
+from durable_queue._operator.rescheduling import can_run_now, can_start_now, run_now, start_now
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask
 
@@ -26,6 +29,29 @@ class Verb:
     effect: str
     change: Change
     call: Callable[[DurableQueue, str], Coroutine[object, None, object]]
+
+    def notice(self, count: int) -> str:
+        """Return what the next page says of the change."""
+        return f"{self.participle} {describe_count(count, 'task')}."
+
+
+@attrs.frozen
+class Start:
+    """A button that starts work ahead of its time. It is never applied to a selection.
+
+    Attributes:
+        call: returns the id of the task that has become due, whose page is shown next.
+    """
+
+    name: str
+    text: str
+    effect: str
+    outcome: str
+    call: Callable[[DurableQueue, str], Coroutine[object, None, str]]
+
+    def notice(self, _count: int) -> str:
+        """Return what the next page says of the change."""
+        return self.outcome
 
 
 RETRY = Verb(
@@ -77,8 +103,30 @@ CANCEL_CHILDREN = Verb(
     Change("cancel"),
     cancel_and_count,
 )
-ALL_VERBS = VERBS | {verb.name: verb for verb in (FRESH, CANCEL_CHILDREN)}
-"""`VERBS`, and the verbs that only the page of a single task offers."""
+START_NOW = Start(
+    "startNow",
+    "Start now",
+    "Makes the task due at once, with its inputs. Gates and limits still apply.",
+    "The task no longer waits for its time.",
+    start_now,
+)
+RUN_NOW = Start(
+    "runNow",
+    "Run now",
+    "Adds an extra run. The planned times stay. Gates and limits still apply.",
+    "Added an extra run. The planned times stay.",
+    run_now,
+)
+_FOR_ONE: tuple[Verb | Start, ...] = (FRESH, CANCEL_CHILDREN, START_NOW, RUN_NOW)
+ALL_VERBS = VERBS | {verb.name: verb for verb in _FOR_ONE}
+"""`VERBS`, and the verbs that are offered only for a single task."""
+
+
+def start_for(task: StoredTask, cause: StoredTask | None, now: datetime) -> Start | None:
+    """Return the button that starts a task ahead of its time, if there is one. A scheduled retry has `RETRY`."""
+    if can_run_now(task):
+        return RUN_NOW
+    return START_NOW if can_start_now(task, cause, now) else None
 
 
 def buttons_for(task: StoredTask, advice: Advice) -> list[tuple[Verb, StoredTask]]:

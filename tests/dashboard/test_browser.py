@@ -74,6 +74,32 @@ def test_by_keyboard_a_failed_branch_is_found_explained_and_retried(browser, que
     browser.see("#problem", "The server does not answer.")
 
 
+@pytest.mark.parametrize("width", [1280, 360])
+def test_a_delayed_task_and_a_schedule_are_started_now(browser, queue, file, web, width):
+    """S15.15."""
+    delayed = queue.enqueue(Work(), name="reminder", delay=3600)
+    queue.schedule("nightly", Work(), every=timedelta(days=1))
+    queue.start()
+    planned, client = queue.schedules(), web(file)
+    browser.emulate(width, 640)
+    browser.get(client.address)
+
+    browser.get(f"{client.base}task?id={delayed}")
+    browser.tab_to("button.startNow")
+    browser.press(Keys.ENTER)
+    browser.see("#notice", "The task no longer waits for its time.")
+    browser.see("#status", "completed")
+    assert browser.texts("button.startNow") == []
+
+    browser.click("header [href='./schedules']")
+    browser.see("button.runNow", "Run now")
+    assert browser.value("document.documentElement.scrollWidth") <= width
+    browser.click("button.runNow")
+    browser.see("#notice", "Added an extra run.")
+    browser.see("#status", "completed")
+    assert (len(queue.get_tasks()), queue.schedules()) == (3, planned)
+
+
 def test_an_update_keeps_focus_scroll_positions_and_what_is_open(browser, queue, mount):
     ids = failed_branch(queue)
     browser.emulate(360, 500)

@@ -127,7 +127,7 @@ def test_a_schedule_is_held_and_released(queue, mount):
     page = client.get("schedules")
 
     for is_held in (True, False):
-        page = client.get(client.post(*page.actions).headers["Location"])
+        page = client.get(client.post(page.actions[-1]).headers["Location"])
         assert "0 3 * * * Europe/Berlin" in page.text
         assert queue.schedules()[0].held is is_held
 

@@ -117,6 +117,19 @@ def test_a_consumer_answers_and_carries_out_changes(cli, store, service, role):
     assert "4 of 4" in cli("watch --every 10ms").lines[-1]
 
 
+def test_reschedule_without_and_with_a_consumer(cli, store, service, role):
+    """S13.16."""
+    store(task("a"))
+    reader = role()
+    assert "No process works on the queue." in cli("reschedule a --delay 1h --priority -1").out
+    assert cli("reschedule a --delay 0 --dry-run", reader).lines[-1] == "would reschedule 1 task"
+    assert cli("reschedule a --delay 0", reader).status == 2
+
+    service.start()
+    assert cli("reschedule a --delay 0").status == 0
+    assert (service.wait("id-a").status, service.get_task("id-a").priority) == (TaskStatus.COMPLETED, -1)
+
+
 def test_export_has_each_task_once_while_statuses_change(cli, store, postgres, schema, monkeypatch):
     store(task("a"), task("b"), task("c"))
     page = QueueDatabase.page

@@ -46,7 +46,7 @@ from durable_queue._command.jobs.report import (
 from durable_queue._command.jobs.store import RunStore, release_others
 from durable_queue._command.jobs.stored_run import database_of, job_name, log_folder, payload_of
 from durable_queue._command.terminal import Terminal, can_be_pasted, command_line
-from durable_queue._operator.display import describe_count, describe_duration
+from durable_queue._operator.display import describe_count, describe_duration, describe_time
 from durable_queue._util.system_load import processor_limit
 from durable_queue.signals import SignalReceiver, exit_status
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -64,7 +64,7 @@ STOP_GRACE = timedelta(seconds=2)
 
 _POLL_SECONDS = 0.5
 _LOST_SECONDS = 30
-_MAX_HOLDS_SHOWN = 20
+_MAX_WAITS_SHOWN = 20
 _OUTCOMES = {
     TaskCompleted: TaskStatus.COMPLETED,
     TaskFailed: TaskStatus.FAILED,
@@ -396,6 +396,7 @@ class _Call:
         """Return when no job is left. Retries, holds and cancel requests of other processes publish no event."""
         wanted = {run.record.jobs[name].id for name in self._selected}
         held: set[str] = set()
+        delays: set[str] = set()
         while True:
             self._wake.clear()
             self._printer.print(*self._report.flush())
@@ -416,18 +417,34 @@ class _Call:
                 self._printer.show_progress(describe_progress(len(wanted) - left, len(wanted), running))
                 if not running:
                     held = await self._print_holds(queue, run, held)
+                    delays = await self._print_delays(queue, delays)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_SECONDS):
                     await self._wake.wait()
 
     async def _print_holds(self, queue: DurableQueue, run: Run, shown: set[str]) -> set[str]:
         """Print the held jobs that the run waits for, unless they are in `shown`; return their names."""
-        tasks = await queue.get_tasks(only_held=True, limit=_MAX_HOLDS_SHOWN + len(run.record.own_holds))
+        tasks = await queue.get_tasks(only_held=True, limit=_MAX_WAITS_SHOWN + len(run.record.own_holds))
         held = {self._names[task.id] for task in tasks if task.id in self._remaining}
         for name in sorted(held - shown):
             task = name if can_be_pasted(name) and not name.startswith("-") else run.record.jobs[name].id
             self._say("held", f"{name}: waits for {command_line('release', self._database, task)}")
         return held
+
+    async def _print_delays(self, queue: DurableQueue, shown: set[str]) -> set[str]:
+        """Print the jobs that `reschedule` has delayed, unless their lines are in `shown`; return all those lines."""
+        now = datetime.now(UTC)
+        lines = {
+            f"{self._names[task.id]}: waits until {describe_time(task.next_attempt_at)}"
+            for task in await queue.get_tasks(status=TaskStatus.PENDING, limit=_MAX_WAITS_SHOWN)
+            if task.id in self._remaining
+            and not task.held
+            and task.next_attempt_at
+            and task.next_attempt_at > now
+        }
+        for line in sorted(lines - shown):
+            self._say("delayed", line)
+        return lines
 
     async def _stop(self, queue: DurableQueue, received: signal.Signals) -> None:
         if self._processes.count:

@@ -40,7 +40,7 @@ from durable_queue._operator.reach import interruptible, is_over, unfinished_bel
 from durable_queue._operator.selection import Selection
 from durable_queue._operator.states import cause_id, state_of
 
-_MAX_ROWS = 20
+MAX_ROWS = 20
 
 
 async def retry(store: Store, options: Namespace, out: Output) -> int:
@@ -60,9 +60,7 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
         raise tried.error
     planned, refused = tried.ids, tried.refusals
     if refused and options.tasks:
-        task_id, error = next(iter(refused.items()))
-        message = await _with_names(store, task_id, error)
-        raise CommandError(f"{message}. Nothing was changed. See:", await store.command_on("why", [task_id]))
+        raise await refusal_of(store, *next(iter(refused.items())))
     before = await store.records.get_many(preview.changes)
     is_consumed = await store.queue.consumer() is not None
     if planned and not options.dry_run:
@@ -80,10 +78,10 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     elif held := await held_among(store.queue, changed):
         ids = [task.id for task in await to_release(store.queue, held)]
         which = "it" if len(held) == 1 else "them"
-        if len(ids) > _MAX_ROWS:
-            which = f"the first {_MAX_ROWS}" if len(ids) == len(held) else "some of them"
+        if len(ids) > MAX_ROWS:
+            which = f"the first {MAX_ROWS}" if len(ids) == len(held) else "some of them"
         out.say(f"retried {count}; still held: {describe_count(len(held), store.noun)}. To release {which}:")
-        out.command(await store.command_on("release", ids[:_MAX_ROWS]))
+        out.command(await store.command_on("release", ids[:MAX_ROWS]))
     else:
         await _say_what_follows(store, options, out, f"{count} will run", changed, is_consumed=is_consumed)
     return await _warn_of(store, refused)
@@ -250,22 +248,12 @@ async def _report(
         if task.parent_id == before[task.id].parent_id or task != before[task.id]
     ]
     for task in changed:
-        out.record(
-            {
-                "id": task.id,
-                "name": given_name(task),
-                "from": before[task.id].status.value,
-                "to": task.status.value,
-                "held": task.held,
-                "cancelRequested": task.cancel_requested,
-                "dryRun": options.dry_run,
-            }
-        )
+        out.record(change_json(before[task.id], task, is_dry_run=options.dry_run))
     listed = changed if options.dry_run or not options.group else []
     # The tasks of a large tree are counted by type, so that they do not hide the others.
-    folded = [task for task in listed if task.is_owned] if len(listed) > _MAX_ROWS else []
+    folded = [task for task in listed if task.is_owned] if len(listed) > MAX_ROWS else []
     single = [task for task in listed if not (folded and task.is_owned)]
-    shown = single if options.dry_run else single[:_MAX_ROWS]
+    shown = single if options.dry_run else single[:MAX_ROWS]
     related = await store.records.get_many(related_ids(shown)) | after
 
     def outcome(task: StoredTask, *, is_folded: bool = False) -> str:
@@ -297,6 +285,19 @@ async def _report(
     return changed
 
 
+def change_json(before: StoredTask, after: StoredTask, *, is_dry_run: bool) -> dict[str, object]:
+    """Return what ``--json`` prints for a changed task."""
+    return {
+        "id": after.id,
+        "name": given_name(after),
+        "from": before.status.value,
+        "to": after.status.value,
+        "held": after.held,
+        "cancelRequested": after.cancel_requested,
+        "dryRun": is_dry_run,
+    }
+
+
 async def _say_what_follows(
     store: Store,
     options: Namespace,
@@ -322,6 +323,12 @@ async def _say_what_follows(
         out.command(command)
 
 
+async def refusal_of(store: Store, task_id: str, error: Exception) -> CommandError:
+    """Return the error that ends a command when the queue has refused its change to a task."""
+    message = await _with_names(store, task_id, error)
+    return CommandError(f"{message}. Nothing was changed. See:", await store.command_on("why", [task_id]))
+
+
 async def _with_names(store: Store, task_id: str, error: Exception) -> str:
     """Return the library's refusal with names instead of the ids of a task and its dependencies."""
     text, task = describe_refusal(error), await store.queue.get_task(task_id)
@@ -332,8 +339,8 @@ async def _with_names(store: Store, task_id: str, error: Exception) -> str:
 
 
 async def _warn_of(store: Store, refused: Mapping[str, Exception]) -> int:
-    for task_id in list(refused)[:_MAX_ROWS]:
+    for task_id in list(refused)[:MAX_ROWS]:
         warn(await _with_names(store, task_id, refused[task_id]))
-    if len(refused) > _MAX_ROWS:
-        warn(f"and {len(refused) - _MAX_ROWS:,} more refused")
+    if len(refused) > MAX_ROWS:
+        warn(f"and {len(refused) - MAX_ROWS:,} more refused")
     return int(bool(refused))

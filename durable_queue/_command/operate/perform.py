@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from durable_queue import DurableQueueError, QueueInUseError, StorageError
-from durable_queue._command.operate import changing, graph, listing, log, upkeep, watch, why
+from durable_queue._command.operate import changing, graph, listing, log, rescheduling, upkeep, watch, why
 from durable_queue._command.operate.keys import KEY_OPTION
 from durable_queue._command.operate.opening import store_at
 from durable_queue._command.operate.output import Output, warn
@@ -32,6 +32,7 @@ _COMMANDS: dict[str, Callable[[Store, Namespace, Output], Awaitable[int]]] = {
     "purge": upkeep.purge,
     "reencrypt": upkeep.reencrypt,
     "release": changing.release,
+    "reschedule": rescheduling.reschedule,
     "retry": changing.retry,
     "show": listing.show,
     "watch": watch.watch,

@@ -114,16 +114,9 @@ class _Finding:
 
 async def why(store: Store, options: Namespace, out: Output) -> int:
     """Explain one task, or all that is stuck; return 1 if something will not run without help."""
-    consumer = await store.queue.consumer()
-    if consumer is None or consumer.is_borrowed:
-        examiner = _Examiner(store, out)
-    else:
-        examiner = _Examiner(store, out, consumer, await store.why_unasked(consumer))
     if options.task is not None:
-        finding = await examiner.one(await store.find(options.task))
-        finding.print(out)
-        return int(finding.is_stuck)
-    search = Search(store, is_deep=options.deep)
+        return int(await explain_one(store, out, await store.find(options.task)))
+    examiner, search = await _examiner_of(store, out), Search(store, is_deep=options.deep)
     findings = await examiner.everything(search)
     if not search.is_complete:
         warn(
@@ -134,6 +127,20 @@ async def why(store: Store, options: Namespace, out: Output) -> int:
         out.say()
         finding.print(out)
     return int(any(finding.is_stuck for finding in findings))
+
+
+async def explain_one(store: Store, out: Output, task: StoredTask) -> bool:
+    """Print what a task waits for, or how it has ended; return whether it will not run without help."""
+    finding = await (await _examiner_of(store, out)).one(task)
+    finding.print(out)
+    return finding.is_stuck
+
+
+async def _examiner_of(store: Store, out: Output) -> _Examiner:
+    consumer = await store.queue.consumer()
+    if consumer is None or consumer.is_borrowed:
+        return _Examiner(store, out)
+    return _Examiner(store, out, consumer, await store.why_unasked(consumer))
 
 
 @attrs.frozen

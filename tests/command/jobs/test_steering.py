@@ -1,4 +1,4 @@
-"""Retry, cancel, hold and purge from another process, during a run and between runs."""
+"""Retry, cancel, hold, reschedule and purge from another process, during a run and between runs."""
 
 import pytest
 
@@ -48,6 +48,19 @@ def test_a_hold_survives_an_edit_and_is_waited_for(bench):
     running = bench.start()
     running.wait_for("T held        b: waits for durable-queue release jobs.queue.db b")
     bench.steer("release", "b")
+
+    assert (running.end().status, bench.read("starts")) == (0, ["a", "a", "b"])
+
+
+def test_a_delayed_job_is_named_and_waited_for(bench):
+    """S13.16."""
+    bench.write(step("a", then=STOP), step("b", "a"))
+    bench.start().end()
+    assert bench.call("reschedule", "jobs.toml", "b", "--delay", "1h").status == 0
+
+    running = bench.start()
+    running.wait_for("T delayed     b: waits until ")
+    assert bench.call("reschedule", "jobs.toml", "b", "--delay", "0").status == 0
 
     assert (running.end().status, bench.read("starts")) == (0, ["a", "a", "b"])
 

@@ -107,6 +107,18 @@ def test_the_other_commands_do_the_same_without_a_key(cli, encrypted):
     assert (states()["bad"], "done" in states()) == ("cancelled", False)
 
 
+@pytest.mark.parametrize("option", ["", "--key-file key"])
+def test_a_rescheduled_task_and_an_extra_run_stay_readable(cli, encrypted, folder, option):
+    """S27.10."""
+    with closing(program(old)) as queue:
+        delayed, [daily] = queue.enqueue(echo.bind(SECRET), delay=3600), queue.schedules()
+        assert cli(f"reschedule q.db {delayed} --delay 0 --priority 1 {option}")[::2] == (0, "")
+        [extra] = cli(f"reschedule q.db {daily.task_id} --delay 0 --json {option}").objects
+        queue.start()
+        assert queue.result(delayed) == queue.result(extra["id"]) == SECRET
+    assert not files_with_secret(folder)
+
+
 def test_a_parent_that_lacks_only_the_key_is_listed_as_parked(cli, encrypted):
     """S27.5."""
     assert cli("cancel q.db late").status == 0
