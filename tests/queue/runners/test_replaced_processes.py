@@ -137,8 +137,9 @@ async def test_ending_the_attempt_that_waits_spares_the_exit_handlers(exiting, c
     assert (tmp_path / "sent").exists()
 
 
-def test_a_stopped_queue_goes_on_in_another_event_loop():
-    """S21.9."""
+def test_a_stopped_queue_goes_on_in_another_event_loop(monkeypatch):
+    """S21.9: even if the stop has given up waiting for a process, whose end the old event loop then never sees."""
+    monkeypatch.setattr("durable_queue._runners.process.pool.REAP_SECONDS", -60)
     queue = DurableQueue(MemoryQueueStorage(), max_tasks_per_process=1)
     queue.register(Call, dispatch, run_in="process")
 
