@@ -31,9 +31,11 @@ def test_both_requests_are_refused_and_nothing_is_stored(release, new_store, key
             task_id = queue.enqueue(upload.bind("old"), deduplication_key="taken", delay=3600)
             before = queue.get_tasks()
             for key in "taken", "free":
-                with pytest.raises(QueueStateError, match="to replace, so nothing was changed.*same version"):
+                with pytest.raises(
+                    QueueStateError, match=r"to replace, so nothing was changed.*same version"
+                ):
                     queue.enqueue(upload.bind("new"), deduplication_key=key, replace=True)
-            with pytest.raises(QueueStateError, match="to reschedule, so nothing was changed.*same version"):
+            with pytest.raises(QueueStateError, match=r"to reschedule, so nothing was changed.*same version"):
                 queue.reschedule(task_id, delay=0, priority=1)
             assert queue.get_tasks() == before
 

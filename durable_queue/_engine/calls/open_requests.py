@@ -3,13 +3,16 @@
 A process may die after it has posted a request. The request stays in the mailbox, and the next holder of the consumer
 lock carries it out. If a newer replacing call had been stored in between, the old request would bring back the old
 arguments, or cancel the new ones. So the transaction of a replacing call looks into the mailbox first. If it finds an
-earlier request, the call waits until that is answered, and then begins again.
+earlier request, the call waits until that is answered, and then begins again. It gives up only if no such
+request is answered for `REQUEST_TIMEOUT`.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from itertools import takewhile
 from typing import Protocol, TypeVar
 
@@ -50,24 +53,28 @@ class AfterOpenRequests(Caller):
     async def change(
         self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
+        now = asyncio.get_running_loop().time
         earlier: set[str] | None = None
+        deadline = math.inf
 
         async def decide_in_turn(tx: Transaction) -> T:
-            nonlocal earlier
+            nonlocal earlier, deadline
             ids = await self._requests.open_ids()
-            if earlier is None:
-                earlier = set(takewhile(lambda id_: id_ != self._request_id, ids))
             # Later looks add nothing, so that a stream of newer requests cannot keep the call waiting.
-            if earlier.intersection(ids) - tx.requests.keys():
+            left = (
+                set(takewhile(lambda id_: id_ != self._request_id, ids))
+                if earlier is None
+                else earlier & {*ids}
+            )
+            if left != earlier:
+                earlier, deadline = left, now() + durable_queue.mailbox.REQUEST_TIMEOUT
+            if left - tx.requests.keys():
                 raise _NotYetError
             return await decide(tx)
 
-        now, deadline = asyncio.get_running_loop().time, None
         while True:
-            try:
+            with suppress(_NotYetError):
                 return await self._caller.change(decide_in_turn, on_written)
-            except _NotYetError:
-                deadline = deadline or now() + durable_queue.mailbox.REQUEST_TIMEOUT
             if now() >= deadline:
                 raise QueueStateError(
                     "a request of another program has to go before this call and could not be carried out, so nothing "

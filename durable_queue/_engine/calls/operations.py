@@ -61,6 +61,9 @@ class Replace(Operation[str]):
     async def decide(self, tx: Transaction) -> str:
         return await replacing.replace(tx, self.call, self.max_delay)
 
+    def written(self, parts: Parts) -> None:
+        parts.timers.forget_next_due()
+
 
 @attrs.define(repr=False, eq=False)
 class Cancel(Operation[bool]):

@@ -1,4 +1,4 @@
-"""The warning about an enqueue that is deduplicated by a different call (S2.19)."""
+"""The warning about an enqueue that is deduplicated by a different call."""
 
 import pytest
 
@@ -23,6 +23,7 @@ def queue(make_queue):
 
 
 async def test_other_arguments_get_one_warning_that_names_replace(queue, caplog):
+    """S2.19."""
     ids = {await queue.enqueue(upload.bind("SECRET"[:n]), deduplication_key="SECRET") for n in range(1, 7)}
 
     await run_all(queue)

@@ -34,7 +34,9 @@ from tests.queue.common import (
     tries,
 )
 from tests.queue.handlers import Script, fail, hand_off, succeed
+from tests.settling import settle
 from tests.support import Other, Work
+from tests.waiting import eventually
 
 
 @task
@@ -147,6 +149,29 @@ async def test_a_call_without_a_delay_starts_a_delayed_task_at_once(queue, scrip
 
 
 @memory_only
+async def test_a_drain_does_not_wait_for_the_old_time(queue):
+    await save(queue, 1, delay=MINUTE)
+    await run_all(queue)
+    await save(queue, 2, delay=HOUR)
+
+    draining = asyncio.create_task(queue.drain(within=2 * MINUTE))
+    await settle()
+
+    assert draining.done()
+
+
+@atomic_only
+async def test_a_task_expires_as_the_latest_call_says(queue, clock):
+    task_id = await save(queue, 1, delay=HOUR)
+    await run_all(queue)
+
+    await save(queue, 2, delay=HOUR, expires_in=MINUTE)
+    await advance(queue, clock, MINUTE)
+
+    assert_task(await queue.get_task(task_id), "cancelled", error_type="TaskExpiredError")
+
+
+@memory_only
 async def test_max_delay_also_bounds_the_first_call(queue, clock):
     task_id = await save(queue, 1, delay=HOUR, max_delay=MINUTE)
 
@@ -164,9 +189,10 @@ async def test_a_new_limit_key_counts(make_queue, script):
     await queue.start()
     await script.reached(0)
 
-    await queue.wait(await save(queue, 3))
+    task_id = await save(queue, 3)
 
-    assert script.started == [0, 3]
+    await eventually(lambda: script.started == [0, 3])
+    assert await queue.result(task_id) == 3
     script.let_go(0)
 
 

@@ -9,8 +9,9 @@ import pytest
 
 from durable_queue import QueueInUseError, QueueStateError, StorageError, TaskStateError, task
 from durable_queue.mailbox import Request
+from durable_queue.storage import ForwardingStorage
 from durable_queue_sqlite import SqliteEnqueuer
-from tests.queue.common import HOUR, assert_task, memory_only, with_mailbox
+from tests.queue.common import HOUR, assert_task, memory_only, sqlite_only, with_mailbox
 from tests.queue.handlers import succeed
 from tests.settling import settle
 from tests.support import Other, Work
@@ -186,6 +187,26 @@ async def test_a_consumer_gives_up_on_an_earlier_request_that_stays_open(
 
     with pytest.raises(QueueStateError, match="nothing was changed"):
         await save(queue, 2)
+
+
+@sqlite_only
+async def test_a_call_waits_for_as_long_as_earlier_requests_are_answered(storage, make_queue, monkeypatch):
+    """S2.18: each of them takes most of the time after which the call would give up."""
+    loop, passed = asyncio.get_running_loop(), []
+    monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + sum(passed))
+    monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 50)
+    monkeypatch.setattr("durable_queue._engine.loop.writer.CALLS_PER_WRITE", 1)
+    left = [await leave_replace(storage, n) for n in range(8)]
+
+    class Slow(ForwardingStorage):
+        async def apply(self, changes):
+            await super().apply(changes)
+            passed.append(30)
+
+    queue = make_queue(work=succeed, storage=Slow(storage))
+
+    assert (await queue.get_task(await save(queue, 9))).payload == {"n": 9}
+    assert await is_answered(storage, left[-1])
 
 
 @memory_only
