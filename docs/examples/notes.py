@@ -81,7 +81,8 @@ class Window(tk.Tk):
 def main() -> None:
     with BlockingQueue(SqliteQueueStorage("notes.db"), tasks=[upload], stop_grace=2) as queue:
         queue.purge(statuses={TaskStatus.COMPLETED, TaskStatus.FAILED}, older_than=7 * 86400)
-        Window(queue).mainloop()
+        window = Window(queue)  # Tk aborts if the queue's thread collects the window, so keep a reference
+        window.mainloop()
 
 
 if __name__ == "__main__":

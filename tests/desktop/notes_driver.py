@@ -3,6 +3,7 @@
 The clock is first advanced by the environment's SECONDS. The program takes commands as `tests.desktop.driver` does.
 """
 
+import gc
 import os
 from concurrent.futures import ThreadPoolExecutor, wait
 
@@ -66,6 +67,7 @@ class HurriedQueue(BlockingQueue):
 
     def close(self, *, grace=None):
         with ThreadPoolExecutor() as pool:
+            pool.submit(gc.collect).result()  # as the queue's thread may at any time
             closing = pool.submit(super().close, grace=grace)
             while not wait([closing], timeout=0.02).done:
                 if self.run_state is RunState.STOPPING:
