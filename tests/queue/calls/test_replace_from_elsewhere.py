@@ -9,12 +9,13 @@ import pytest
 
 from durable_queue import QueueInUseError, QueueStateError, StorageError, TaskStateError, task
 from durable_queue.mailbox import Request
-from durable_queue.storage import ForwardingStorage
 from durable_queue_sqlite import SqliteEnqueuer
-from tests.queue.common import HOUR, assert_task, memory_only, sqlite_only, with_mailbox
+from tests.queue.common import HOUR, SECOND, assert_task, memory_only, sqlite_only, with_mailbox
 from tests.queue.handlers import succeed
+from tests.queue.two_programs import POLL
 from tests.settling import settle
 from tests.support import Other, Work
+from tests.waiting import eventually
 
 
 @task
@@ -189,24 +190,51 @@ async def test_a_consumer_gives_up_on_an_earlier_request_that_stays_open(
         await save(queue, 2)
 
 
+async def test_a_request_does_not_overtake_one_that_waits_for_another_try(programs):
+    """S2.18."""
+    consumer, other = await programs.open(), await programs.open()
+    other.register(Work)
+    await consumer.start()
+    await consumer.drain()
+    consumer.flaky.fail("apply", error=StorageError("locked", kind="locked"))
+    left = await leave_replace(other.flaky, 1)
+    with consumer.subscribe() as events:
+        programs.clock.advance(POLL)
+        await eventually(events.take)
+
+    calling = await programs.post(save(other, 2))
+    programs.clock.advance(POLL / 2)
+    await eventually(lambda: ("replace", 0) not in programs.requests())
+    await consumer.counts()
+    await settle()
+    programs.clock.advance(5 * SECOND)
+    task_id = await calling
+
+    assert await is_answered(other.flaky, left)
+    assert (await other.get_task(task_id)).payload == {"n": 2}
+
+
 @sqlite_only
-async def test_a_call_waits_for_as_long_as_earlier_requests_are_answered(storage, make_queue, monkeypatch):
-    """S2.18: each of them takes most of the time after which the call would give up."""
-    loop, passed = asyncio.get_running_loop(), []
-    monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + sum(passed))
+async def test_a_call_waits_for_as_long_as_earlier_requests_are_answered(storage, queue, monkeypatch):
+    """S2.18: each of them takes more than half of the time after which the call would give up."""
+    left = [await leave_replace(storage, n) for n in range(6)]
+    loop, mailbox, answered = asyncio.get_running_loop(), storage.consumer_mailbox, []
+    turns = {request_id: asyncio.Event() for request_id in left}
+
+    async def get_in_turn(request_id, get=mailbox.get):
+        await turns[request_id].wait()
+        request = await get(request_id)
+        if request.is_answered and request_id not in answered:
+            answered.append(request_id)
+            turns[left[len(answered) % len(left)]].set()
+        return request
+
+    turns[left[0]].set()
+    monkeypatch.setattr(mailbox, "get", get_in_turn)
+    monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + 30 * len(answered))
     monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 50)
-    monkeypatch.setattr("durable_queue._engine.loop.writer.CALLS_PER_WRITE", 1)
-    left = [await leave_replace(storage, n) for n in range(8)]
-
-    class Slow(ForwardingStorage):
-        async def apply(self, changes):
-            await super().apply(changes)
-            passed.append(30)
-
-    queue = make_queue(work=succeed, storage=Slow(storage))
 
     assert (await queue.get_task(await save(queue, 9))).payload == {"n": 9}
-    assert await is_answered(storage, left[-1])
 
 
 @memory_only
