@@ -9,7 +9,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator
-from itertools import count
+from functools import partial
+from itertools import chain, count
 from pathlib import Path
 
 from tests.torture.death import Kill, Moment
@@ -53,10 +54,15 @@ class Stage:
         writes = max((count for report in self._reports for count in report.writes), default=0)
         self.tell(
             f"{len(self._reports)} rounds, {deaths} processes killed, {failures} rounds with a loss; "
-            f"the longest process made {writes} writes",
+            f"{self.left_requests} requests left open; the longest process made {writes} writes",
             began,
         )
         return not failures
+
+    @property
+    def left_requests(self) -> int:
+        """How many of the killed processes have left an open request."""
+        return sum(report.left_requests for report in self._reports)
 
     def command(self, *command: str) -> bool:
         """Run a program that is a stage of its own; return whether it has succeeded."""
@@ -73,42 +79,47 @@ class Stage:
         """Print the line of this stage."""
         print(f"{self.name}: {what} ({time.monotonic() - began:.0f} s)", flush=True)
 
-    def has_outlived(self, *kills: Kill) -> bool:
+    def has_outlived(self, *kills: Kill, is_of_changes: bool) -> bool:
         """Whether a round has shown that the last of these kills comes after the end of its process."""
         return any(
             report.round.kills[: len(kills)] == kills and report.deaths < len(kills)
             for report in self._reports
+            if report.round.is_of_changes == is_of_changes
         )
 
 
 def every_write(stage: Stage) -> bool:
-    """Kill a process at each of its writes, at each moment."""
+    """Kill a process at each of its writes, at each moment, in both scenarios."""
 
-    def rounds() -> Iterator[Round]:
+    def rounds(*, is_of_changes: bool) -> Iterator[Round]:
+        has_outlived = partial(stage.has_outlived, is_of_changes=is_of_changes)
         for write in count(1):
             # How much the queue writes at once differs a little from one time to the next.
-            if all(stage.has_outlived(Kill(write - less, Moment.BEFORE)) for less in range(1, 6)):
+            if all(has_outlived(Kill(write - less, Moment.BEFORE)) for less in range(1, 6)):
                 return
-            yield from (Round((Kill(write, moment),)) for moment in Moment)
+            yield from (Round((Kill(write, moment),), is_of_changes=is_of_changes) for moment in Moment)
 
-    return stage.play(rounds())
+    has_passed = stage.play(chain(rounds(is_of_changes=True), rounds(is_of_changes=False)))
+    return has_passed and stage.left_requests > 0
 
 
 def every_recovery(stage: Stage) -> bool:
     """Kill a process now and then, the next one at each of its writes, and the one after that once more."""
 
-    def rounds() -> Iterator[Round]:
+    def rounds(*, is_of_changes: bool) -> Iterator[Round]:
+        has_outlived = partial(stage.has_outlived, is_of_changes=is_of_changes)
         for write in count(5, 15):
             first = Kill(write, stage.chance.choice(list(Moment)))
             for again in count(1):
-                if stage.has_outlived(first):
+                if has_outlived(first):
                     return
-                if stage.has_outlived(first, Kill(again - 1, Moment.AFTER)):
+                if has_outlived(first, Kill(again - 1, Moment.AFTER)):
                     break
                 for moment in (Moment.BEFORE, Moment.AFTER):
-                    yield Round((first, Kill(again, moment), _draw(stage.chance, most=8)))
+                    kills = first, Kill(again, moment), _draw(stage.chance, most=8)
+                    yield Round(kills, is_of_changes=is_of_changes)
 
-    return stage.play(rounds())
+    return stage.play(chain(rounds(is_of_changes=True), rounds(is_of_changes=False)))
 
 
 def random_scenarios(stage: Stage) -> bool:

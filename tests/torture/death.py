@@ -73,9 +73,9 @@ class Death:
         """Choose the write, when its number cannot be known beforehand."""
         self._kill = Kill(self.writes + 1, moment)
 
-    def passes(self, moment: Moment) -> None:
+    def passes(self, write: int, moment: Moment) -> None:
         """Die, if it is time."""
-        if self._kill == Kill(self.writes, moment):
+        if self._kill == Kill(write, moment):
             self.last_words()
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -87,18 +87,20 @@ class _Watched(sqlite3.Connection):
         super().__init__(*arguments, **options)
         self._death = death
         self._writes = False
+        # Another connection may begin a write before this one has ended.
+        self._number = 0
 
     def execute(self, statement: str, *parameters: Any) -> sqlite3.Cursor:
         is_alone = not self.in_transaction and statement.lstrip().startswith(_WRITING)
         if statement == "BEGIN IMMEDIATE" or is_alone:
             self._death.writes += 1
-            self._writes = True
+            self._writes, self._number = True, self._death.writes
         ends = is_alone or (self._writes and statement == "COMMIT")
         if ends:
-            self._death.passes(Moment.BEFORE)
+            self._death.passes(self._number, Moment.BEFORE)
         cursor = super().execute(statement, *parameters)
         if ends:
-            self._death.passes(Moment.AFTER)
+            self._death.passes(self._number, Moment.AFTER)
         if ends or statement == "ROLLBACK":
             self._writes = False
         if statement.startswith("PRAGMA cache_size"):

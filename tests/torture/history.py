@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
+from datetime import datetime
 from itertools import pairwise
 from typing import Any
 
@@ -108,6 +109,10 @@ class History:
     def places(self, task_id: str, *kinds: str) -> list[int]:
         """Return where lines of some kinds are about a task."""
         return sorted(place for kind in kinds for place in self._places[kind, task_id])
+
+    def time_of(self, place: int) -> datetime:
+        """Return the time of a line by the queue's clock."""
+        return datetime.fromisoformat(self.lines[place]["at"])
 
     def last_end(self, task_id: str) -> int:
         """Return where the last end of a task was announced, -1 when none was."""

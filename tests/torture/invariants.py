@@ -124,7 +124,8 @@ def retries_are_kept(history: History, stored: Stored) -> Iterator[str]:
         # A crash may come between the claim and the start.
         if begun or not task.attempts or _error_of(task) == "TaskInterruptedError":
             continue
-        if task.status.value == "retryScheduled" and task.next_attempt_at > task.updated_at:
+        is_moved = any(move.place > ask.place for move in history.about("reschedule", task_id=task.id))
+        if task.status.value == "retryScheduled" and task.next_attempt_at > task.updated_at and not is_moved:
             yield f"{told(task)} was brought forward"
         is_cancelled_since = task.status.value == "cancelled" and not history.had_ended(task.id, ask.place)
         if task.status.is_terminal and not is_cancelled_since:

@@ -7,7 +7,7 @@ import json
 import os
 import threading
 from collections.abc import Callable, Collection
-from datetime import datetime
+from datetime import datetime, timedelta
 from enum import Enum
 from pathlib import Path
 from typing import Any
@@ -49,10 +49,13 @@ class Journal:
         os.write(self._file, json.dumps(line, default=_plain).encode() + b"\n")
 
 
-def read(file: Path) -> list[Line]:
-    """Return the lines of a journal."""
+def read(file: Path, kind: str | None = None) -> list[Line]:
+    """Return the lines of a journal, or those of one kind."""
     # The last line may be incomplete while its process writes it.
-    return [json.loads(line) for line in file.read_text().split("\n")[:-1]] if file.exists() else []
+    lines = file.read_text().split("\n")[:-1] if file.exists() else []
+    # Chosen before parsing, because a driver that polls would take the processor from those that it waits for.
+    beginning = "" if kind is None else f'{{"kind": "{kind}"'
+    return [json.loads(line) for line in lines if line.startswith(beginning)]
 
 
 def last_time(lines: list[Line]) -> datetime | None:
@@ -65,6 +68,8 @@ def _plain(value: object) -> Any:
         return value.value
     if isinstance(value, datetime):
         return value.isoformat()
+    if isinstance(value, timedelta):
+        return value.total_seconds()
     if isinstance(value, StoredTask):
         return value.status.value
     return list(value) if isinstance(value, Collection) else str(value)

@@ -21,10 +21,12 @@ class Look:
     Attributes:
         stored: the records by id.
         faults: what is wrong with the file, whatever the records say.
+        open_requests: how many requests have no answer.
     """
 
     stored: dict[str, StoredTask]
     faults: list[str]
+    open_requests: int = 0
 
 
 def look(file: Path, copy: Path) -> Look:
@@ -48,7 +50,8 @@ def look(file: Path, copy: Path) -> Look:
                 stored[row[1]] = row_format.read(row)
             except CorruptRecordError as error:
                 unreadable.append(str(error))
-        return Look(stored, [*unreadable, *_faults(database, stored)])
+        (requests,) = database.execute("SELECT count(*) FROM consumer_requests WHERE state < 2").fetchone()
+        return Look(stored, [*unreadable, *_faults(database, stored)], requests)
 
 
 def _faults(database: sqlite3.Connection, stored: dict[str, StoredTask]) -> Iterator[str]:
@@ -80,6 +83,11 @@ def _faults(database: sqlite3.Connection, stored: dict[str, StoredTask]) -> Iter
             yield f"{told(task)} has the stage {json.dumps(stages[task.id])}"
 
 
+def name_of(task: StoredTask) -> str:
+    """Return the name in the arguments of a task."""
+    return str(task.payload["name"])
+
+
 def told(task: StoredTask) -> str:
     """Name a task in a finding."""
-    return f"{task.payload['name']!r} ({task.status.value}, attempts {task.attempts}, {task.id})"
+    return f"{name_of(task)!r} ({task.status.value}, attempts {task.attempts}, {task.id})"

@@ -1,7 +1,8 @@
 """One process over the file of a queue: it asks, moves the clock, and journals what comes of it."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
 from datetime import timedelta
 from itertools import count, pairwise
 from pathlib import Path
@@ -35,6 +36,7 @@ class ProcessRun:
     Attributes:
         clock: moved by the script alone, and never back behind what an earlier process run has seen.
         ids: the id of each task by the name of its job; of one that was folded, that of the task it stands for.
+        handlers: what runs the jobs.
         queue: the present queue over the storage.
     """
 
@@ -45,7 +47,7 @@ class ProcessRun:
         self.ids: dict[str, str] = {}
         self._storage = storage
         self._journal = journal
-        self._handlers = Handlers(journal, patient=patient)
+        self.handlers = Handlers(journal, patient=patient)
         self._calls = count(1)
         self._following: asyncio.Task[None] | None = None
         self.renew()
@@ -53,7 +55,7 @@ class ProcessRun:
     def renew(self, slots: int = 3) -> None:
         """Make a new queue, as a program does that starts again."""
         self.queue = DurableQueue(self._storage, clock=self.clock, max_concurrent_tasks=slots)
-        self._handlers.register(self.queue)
+        self.handlers.register(self.queue)
         self._journal.listen(self.queue.subscribe(buffer=1_000_000))
         self.close()
         self._following = asyncio.create_task(self._follow_retries())
@@ -72,14 +74,25 @@ class ProcessRun:
 
     async def crash(self) -> None:
         """Leave the queue as a crash would."""
-        self._handlers.crash()
+        self.handlers.crash()
         self._journal.note("crash")
         await crash(self.queue)
+
+    @asynccontextmanager
+    async def as_guest(self) -> AsyncIterator[None]:
+        """Make the calls within through another storage of the file, so that they are requests to the consumer."""
+        consumer = self.queue
+        async with SqliteQueueStorage(self._storage.path, synchronous="NORMAL") as storage:
+            self.queue = DurableQueue(storage, clock=self.clock)
+            self.handlers.register(self.queue)
+            yield
+            await self.queue.close()
+        self.queue = consumer
 
     async def begun(self, *names: str) -> None:
         """Return once these jobs are at work."""
         for name in names:
-            await self._handlers.begun(name)
+            await self.handlers.begun(name)
 
     async def ended(self, *names: str) -> None:
         """Return once these jobs have ended."""
@@ -91,9 +104,19 @@ class ProcessRun:
         await advance(self.queue, self.clock, delta)
 
     async def enqueue(self, job: Job, **options: Any) -> None:
-        """Enqueue one job."""
+        """Enqueue one job, which is dropped if another has its key."""
         nodes = [_node(job, options)]
+        if "deduplication_key" in options:
+            options["replace"] = False
         await self._submit("enqueue", nodes, lambda: self.queue.enqueue(job, **self._known(options)))
+
+    async def replace(self, job: Job, key: str, **options: Any) -> None:
+        """Enqueue one job in place of the one that waits with a key."""
+        options = {"deduplication_key": key, "delay": 0, "priority": 0, **options}
+        facts = {"nodes": [_node(job, options)], "replace": True, "options": options}
+        answer = await self._call("enqueue", facts, lambda: self.queue.enqueue(job, replace=True, **options))
+        if answer is not None:
+            self.ids[job.name] = answer
 
     async def enqueue_all(self, jobs: Sequence[Job], **options: Any) -> None:
         """Enqueue independent jobs."""
@@ -130,9 +153,14 @@ class ProcessRun:
         ids = [] if name is None else [self.ids[name]]
         return await self._call(
             verb,
-            {"task_id": ids[0] if ids else None, "options": options},
+            {"task_id": ids[0] if ids else None, "name": name, "options": options},
             lambda: getattr(self.queue, verb)(*ids, **options),
         )
+
+    async def call(self, verb: str, *arguments: Any, **options: Any) -> None:
+        """Call a verb whose arguments are no ids."""
+        facts = {"arguments": arguments, "options": options}
+        await self._call(verb, facts, lambda: getattr(self.queue, verb)(*arguments, **options))
 
     async def _submit(
         self, verb: str, nodes: list[dict[str, Any]], call: Callable[[], Awaitable[str | Iterable[str]]]

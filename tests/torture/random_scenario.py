@@ -15,6 +15,8 @@ ACTS = 60
 
 GROUPS = ("red", "blue")
 KEYS = ("one", "two", "three")
+NOTES = ("first note", "second note")
+"""The keys of the replacing calls."""
 
 
 class RandomScenario:
@@ -35,6 +37,8 @@ class RandomScenario:
         ways: dict[Callable[[], Awaitable[object]], int] = {
             self._enqueue_graph: 6,
             self._enqueue_others: 3,
+            self._replace: 4,
+            self._reschedule: 2,
             self._let_things_happen: 8,
             self._pass_time: 4,
             self._cancel: 3,
@@ -68,6 +72,27 @@ class RandomScenario:
         enqueue = self._chance.choice([self._run.enqueue_all, self._run.enqueue_chain])
         await enqueue([self._job() for _ in range(3)], depends_on=self._some_names(most=1), **options)
 
+    async def _replace(self) -> None:
+        key = self._chance.choice(NOTES)
+        for _ in range(self._chance.randint(1, 3)):
+            job = Rerun(
+                f"note {next(self._names)}",
+                fails=self._chance.choice([0, 0, 1]),
+                waits=self._chance.choice([None, None, *Until]),
+            )
+            times = self._chance.choice(
+                [{}, {}, {"delay": SECOND}, {"delay": HOUR, "max_delay": 10 * SECOND}]
+            )
+            twice = RetryPolicy.fixed(max_attempts=2, delay=SECOND)
+            await self._run.replace(
+                job, key, priority=self._chance.choice([0, 2]), retry_policy=twice, **times
+            )
+
+    async def _reschedule(self) -> None:
+        for name in self._some_names(most=6):
+            changes = [{"delay": 0}, {"delay": HOUR}, {"priority": 3}, {"delay": SECOND, "priority": -1}]
+            await self._run.ask("reschedule", name, **self._chance.choice(changes))
+
     async def _let_things_happen(self) -> None:
         for _ in range(self._chance.randint(1, 8)):
             # The storage answers in the order of the questions.
@@ -84,7 +109,9 @@ class RandomScenario:
 
     async def _retry(self) -> None:
         for name in self._some_names(most=6):
-            await self._run.ask("retry", name, dependents=True)
+            # A retry by hand would run the old arguments of a note again, as it may.
+            if not name.startswith("note"):
+                await self._run.ask("retry", name, dependents=True)
 
     async def _report(self) -> None:
         for task in await self._run.queue.hand_offs():

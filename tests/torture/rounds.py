@@ -21,9 +21,12 @@ from pathlib import Path
 
 import attrs
 
-from tests.torture import invariants
+from durable_queue._core.scheduling import GROUP as SCHEDULES
+from tests.torture import changes_invariants, invariants
+from tests.torture.changes_scenario import finish_changes, play_changes
 from tests.torture.death import Death, Kill
 from tests.torture.history import History
+from tests.torture.jobs import TREE
 from tests.torture.journal import read
 from tests.torture.look import Look, look
 from tests.torture.process_run import Script, finish, run_process
@@ -34,6 +37,7 @@ LONGEST = 60
 """Seconds after which a process that hangs is ended."""
 
 _SEED = "seed:"
+_CHANGES = "changes"
 
 
 @attrs.frozen
@@ -42,20 +46,32 @@ class Round:
 
     Attributes:
         kills: one for each process, in order; the one after the last is not killed.
-        seed: what the scenario is drawn from; None for the one that is written down.
+        seed: what the scenario is drawn from; None for one that is written down.
+        is_of_changes: whether that is `changes_scenario`.
     """
 
     kills: tuple[Kill, ...] = ()
     seed: int | None = None
+    is_of_changes: bool = False
 
     def __str__(self) -> str:
-        return " ".join([*map(str, self.kills), *([] if self.seed is None else [f"{_SEED}{self.seed}"])])
+        scenario = [_CHANGES] * self.is_of_changes if self.seed is None else [f"{_SEED}{self.seed}"]
+        return " ".join([*map(str, self.kills), *scenario])
 
     @classmethod
     def parse(cls, text: str) -> Round:
         """Read what `str` has made."""
-        kills, _, seed = text.partition(_SEED)
-        return cls(tuple(map(Kill.parse, kills.split())), seed=int(seed) if seed else None)
+        kills, _, seed = text.removesuffix(_CHANGES).partition(_SEED)
+        return cls(
+            tuple(map(Kill.parse, kills.split())), int(seed) if seed else None, text.endswith(_CHANGES)
+        )
+
+    @property
+    def scripts(self) -> tuple[Script, Script]:
+        """What the first process does, and what each later one does."""
+        if self.seed is not None:
+            return partial(play_random, seed=self.seed), finish
+        return (play_changes, finish_changes) if self.is_of_changes else (play, finish)
 
 
 @attrs.frozen
@@ -67,12 +83,14 @@ class Report:
         writes: how many writes each of its processes has made.
         deaths: how many of them were killed.
         findings: what was not as it must be.
+        left_requests: how many of the killed processes left an open request to the next one.
     """
 
     round: Round
     writes: list[int]
     deaths: int
     findings: list[str]
+    left_requests: int = 0
 
 
 def run(rounds: Iterable[Round], folder: Path, workers: int) -> Iterator[Report]:
@@ -117,15 +135,13 @@ def _play(round_: Round, folder: Path) -> None:
     """Run the processes of a round one after the other and judge what each leaves."""
     kills = iter(round_.kills)
     findings: list[str] = []
-    deaths = 0
+    deaths = left_requests = 0
     before: Look | None = None
     for number in count(1):
         kill = next(kills, None)
-        script = finish
-        if before is None:
-            script = play if round_.seed is None else partial(play_random, seed=round_.seed)
+        script = round_.scripts[before is not None]
         output = folder / "output.txt"
-        child = fork(output, _run_child, folder, script, Death(kill))
+        child = fork(output, _run_child, folder, script, Death(kill), before is None)
         _, status = os.waitpid(child, 0)
         is_killed = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
         deaths += is_killed
@@ -133,6 +149,7 @@ def _play(round_: Round, folder: Path) -> None:
             findings.append(f"a process ended with the status {status}: {output.read_text()}")
             break
         now = look(folder / "queue.db", folder / f"look-{number}")
+        left_requests += now.open_requests > 0
         findings += _judge(folder, before, now)
         if before is not None and not is_killed:
             findings += invariants.everything_has_ended(now.stored)
@@ -140,20 +157,23 @@ def _play(round_: Round, folder: Path) -> None:
             break
         before = now
     writes = [line["writes"] for line in read(folder / "journal") if line["kind"] in {"death", "end"}]
-    report = {"writes": writes, "deaths": deaths, "findings": findings}
+    report = {"writes": writes, "deaths": deaths, "findings": findings, "left_requests": left_requests}
     (folder / "report.json").write_text(json.dumps(report))
 
 
-def _run_child(folder: Path, script: Script, death: Death) -> None:
+def _run_child(folder: Path, script: Script, death: Death, is_first: bool) -> None:
     signal.alarm(LONGEST)
-    asyncio.run(run_process(folder, script, death, patient=script is not finish))
+    asyncio.run(run_process(folder, script, death, patient=is_first))
 
 
 def _judge(folder: Path, before: Look | None, now: Look) -> Iterator[str]:
     yield from now.faults
     history = History(read(folder / "journal"), now.stored)
-    for invariant in invariants.INVARIANTS:
-        yield from (f"{invariant.__name__}: {finding}" for finding in invariant(history, now.stored))
+    # The general invariants know only the jobs that the journal has enqueued.
+    jobs = {id_: task for id_, task in now.stored.items() if task.group not in (TREE, SCHEDULES)}
+    for checks, stored in (invariants.INVARIANTS, jobs), (changes_invariants.INVARIANTS, now.stored):
+        for invariant in checks:
+            yield from (f"{invariant.__name__}: {finding}" for finding in invariant(history, stored))
     if before is not None:
         yield from invariants.only_what_ran_changes(history, before.stored, now.stored)
 

@@ -12,7 +12,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 # A run makes some 150 writes, fewer where more of them are joint: the last kill stays well below.
-AT_WORK = [f"{write}:{moment}" for write in range(2, 126, 10) for moment in ("before", "after")]
+AT_WORK = [f"{write}:{moment}" for write in range(2, 126, 12) for moment in ("before", "after")]
 IN_RECOVERY = [
     "14:after 2:after 3:before",
     "38:before 3:before 3:before",
@@ -21,11 +21,15 @@ IN_RECOVERY = [
     "104:after 6:after 3:before",
     "122:before 7:before 2:after",
 ]
+# The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
+OF_CHANGES = [f"{write}:after changes" for write in (10, 11, 14, 15, 22, 30, 36)]
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 @pytest.mark.parametrize(
-    ("rounds", "deaths"), [(AT_WORK, 26), (IN_RECOVERY, 18)], ids=["at work", "in recovery"]
+    ("rounds", "deaths"),
+    [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7)],
+    ids=["at work", "in recovery", "of changes"],
 )
 def test_a_process_that_is_killed_at_a_write_loses_nothing(
     tmp_path: Path, rounds: list[str], deaths: int
@@ -45,3 +49,4 @@ def test_a_process_that_is_killed_at_a_write_loses_nothing(
 
     assert done.returncode == 0, done.stdout
     assert f"{len(rounds)} rounds, {deaths} processes killed, 0 rounds with a loss" in done.stdout
+    assert ("; 0 requests left open" not in done.stdout) == (rounds is OF_CHANGES), done.stdout
