@@ -1,4 +1,4 @@
-"""Kill, stop and restart three processes that share a file, while all enqueue, cancel, retry, hold and wait.
+"""Kill, stop and restart three processes on one file, while all enqueue, replace, move, cancel, retry, hold and wait.
 
 Triggers record each committed change of a task, independently of the queue. That record is compared with the journals
 of the callers. The seed repeats the disturbances, but not the timing.
@@ -6,6 +6,7 @@ of the callers. The seed repeats the disturbances, but not the timing.
 
 import argparse
 import asyncio
+import json
 import os
 import random
 import shutil
@@ -23,6 +24,7 @@ from pathlib import Path
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.torture import journal
 from tests.torture.multi_process_contests import check_contests
+from tests.torture.multi_process_edits import AFTER_THE_DEAD, check_edits, count_edits
 from tests.torture.multi_process_member import CALLERS, CANCEL, HAVE_EFFECTS, SCRIPTS
 from tests.torture.multi_process_trees import check_trees
 
@@ -48,11 +50,20 @@ CREATE TRIGGER audit_update AFTER UPDATE ON tasks BEGIN
     INSERT INTO changes SELECT new.group_name, 'release' WHERE new.held < old.held;
     INSERT INTO changes SELECT new.group_name, 'cancel' WHERE new.status = 6 AND old.status != 6;
     INSERT INTO changes SELECT new.group_name, 'retry' WHERE new.status < 4 AND old.status >= 4;
+    INSERT INTO changes SELECT new.group_name, 'priority' WHERE new.rank != old.rank;
+    INSERT INTO changes SELECT new.group_name, 'move'
+    WHERE new.type = 'job' AND new.status = 0 AND old.status = 0 AND new.next_attempt_at IS NOT old.next_attempt_at;
 END;
 """
-RUNNABLE = (
-    "SELECT id FROM tasks WHERE status IN (2, 3) OR status = 0 AND NOT held AND next_attempt_at IS NULL"
-)
+RUNNABLE = """
+SELECT id FROM tasks
+WHERE status IN (2, 3) OR status = 0 AND NOT held AND next_attempt_at IS NULL OR status < 4 AND type = 'note'
+"""
+UNTAKEN = """
+SELECT id FROM consumer_requests WHERE state = 0
+AND (instr(body, :key) OR instr(body, (SELECT id FROM tasks WHERE deduplication_key = :key)))
+ORDER BY "row"
+"""
 
 
 class StuckError(Exception):
@@ -71,7 +82,14 @@ class Process:
             self.child = subprocess.Popen(command, cwd=Path(__file__).parents[2], stderr=log)
 
     def lines(self, kind):
-        return [line for line in journal.read(self.path.with_suffix(".journal")) if line["kind"] == kind]
+        return journal.read(self.path.with_suffix(".journal"), kind)
+
+    def order(self, *orders):
+        """Have it call methods of its `Editor`; return a function that tells whether it has finished."""
+        before = self.lines("obeyed")
+        self.path.with_suffix(".orders").write_text(json.dumps(orders))
+        self.child.send_signal(signal.SIGHUP)
+        return lambda: self.lines("obeyed") != before
 
     @property
     def state(self):
@@ -92,6 +110,7 @@ class MultiProcessLoad:
         self._folder, self._seed = folder, seed
         self._chance = random.Random(seed)
         self._processes = []
+        self._exits = {}
 
     def run(self, seconds):
         """Return the findings of a run; it lasts longer if necessary to make each disturbance once."""
@@ -114,9 +133,9 @@ class MultiProcessLoad:
         with closing(sqlite3.connect(self._folder / "queue.db")) as database:
             database.executescript(AUDIT)
 
-    def _select(self, query):
+    def _select(self, query, **parameters):
         with closing(sqlite3.connect(self._folder / "queue.db", timeout=PATIENCE)) as database:
-            return database.execute(query).fetchall()
+            return database.execute(query, parameters).fetchall()
 
     def _until(self, what, condition):
         deadline = time.monotonic() + PATIENCE
@@ -157,11 +176,13 @@ class MultiProcessLoad:
             ),
             lambda: self._stop_and_start(self._chance.choice([self._consumer(), *self._processes])),
             lambda: self._suspend(self._chance.choice([self._consumer(), *self._processes])),
+            self._leave_requests_to_the_consumer,
+            self._leave_requests_to_nobody,
         ]
         self._fill()
         while True:
             for disturb in self._chance.sample(disturbances, len(disturbances)):
-                time.sleep(self._chance.uniform(0, 1.5))
+                time.sleep(self._chance.uniform(0, 1))
                 disturb()
                 self._fill()
                 self.counts["disturbances"] += 1
@@ -178,6 +199,7 @@ class MultiProcessLoad:
         )
         for process in processes:
             self._processes.remove(process)
+            self._exits[process.name] = time.monotonic()
             process.path.with_suffix(".ended").touch()
 
     def _kill_consumer(self):
@@ -209,6 +231,54 @@ class MultiProcessLoad:
         time.sleep(self._chance.uniform(0.1, 2))
         process.child.send_signal(signal.SIGCONT)
 
+    def _leave_requests_to_the_consumer(self):
+        """Have the consumer and a standby replace tasks for which a dead process has left requests."""
+        consumer, other, left = self._leave_requests(4, stop_other=False)
+        other_is_done = other.order(*left[:2])
+        self._until("the later requests", lambda: all(len(self._untaken(one[1])) > 1 for one in left[:2]))
+        consumer_is_done = consumer.order(*left[2:])
+        consumer.child.send_signal(signal.SIGCONT)
+        self._until("the later calls", lambda: other_is_done() and consumer_is_done())
+
+    def _leave_requests_to_nobody(self):
+        """Do the same with a stopped queue, after the consumer has died too."""
+        consumer, other, left = self._leave_requests(2, stop_other=True)
+        # Otherwise one of its other callers would carry out the requests at once.
+        self._freeze(other)
+        self._end(signal.SIGKILL, consumer)
+        is_done = other.order(*left)
+        other.child.send_signal(signal.SIGCONT)
+        self._until("the later calls", is_done)
+        self._until(f"the start of {other.name}", other.order(["start"]))
+
+    def _leave_requests(self, number, *, stop_other):
+        """Suspend the consumer, and kill a standby once it has posted replaces and cancels, each for a new key.
+
+        Returns:
+            The consumer, the third process, and for each request the order to follow it with a replacing call.
+        """
+        consumer = self._consumer()
+        victim, other = (process for process in self._processes if process is not consumer)
+        verbs = {f"left-by-{victim.name}-{one}": ("replace", "cancel")[one % 2] for one in range(number)}
+        self._until("the first calls", victim.order(*(["replace", key] for key in verbs)))
+        if stop_other:
+            self._until(f"the stop of {other.name}", other.order(["stop"]))
+        self._freeze(consumer)
+        victim.order(*([verb, key] for key, verb in verbs.items()))
+        self._until("the requests", lambda: all(map(self._untaken, verbs)))
+        self._end(signal.SIGKILL, victim)
+        return consumer, other, [["follow", key, self._untaken(key)[0], verb] for key, verb in verbs.items()]
+
+    def _untaken(self, key):
+        return [request_id for (request_id,) in self._select(UNTAKEN, key=key)]
+
+    def _freeze(self, process):
+        """Suspend a process at a moment at which it does not have the write lock."""
+        with closing(sqlite3.connect(self._folder / "queue.db", timeout=PATIENCE)) as database:
+            database.execute("BEGIN IMMEDIATE")
+            process.child.send_signal(signal.SIGSTOP)
+            os.waitpid(process.child.pid, os.WUNTRACED)
+
     def _finish(self):
         (self._folder / "finish").touch()
         self._until(
@@ -223,7 +293,7 @@ class MultiProcessLoad:
     def _check(self):
         if (integrity := self._select("PRAGMA integrity_check")) != [("ok",)]:
             yield f"the file is damaged: {integrity}"
-        histories, changes, contests, trees = defaultdict(list), defaultdict(list), [], []
+        histories, changes, contests, trees, edits = defaultdict(list), defaultdict(list), [], [], []
         for file in sorted(self._folder.glob("*.journal")):
             for line in journal.read(file):
                 if line["kind"] == "contest":
@@ -232,6 +302,8 @@ class MultiProcessLoad:
                 elif line["kind"] == "tree":
                     trees.append(line)
                     self.counts["shared results"] += "result" in line
+                elif line["kind"] == "edit":
+                    edits.append(line)
                 elif "label" in line:
                     histories[line["label"]].append(line)
                     self.counts[line.get("error", f"{line['kind']}s")] += 1
@@ -240,7 +312,13 @@ class MultiProcessLoad:
             changes[label].append(verb)
         yield from check_contests(contests, changes)
         yield from check_trees(trees, changes)
-        for (task_id,) in self._select("SELECT id FROM tasks WHERE type != 'job' AND status != 4"):
+        yield from check_edits(edits, self._exits)
+        self.counts.update(count_edits(edits))
+        if not self.counts[AFTER_THE_DEAD]:
+            yield f"there were no {AFTER_THE_DEAD}"
+        for (task_id,) in self._select(
+            "SELECT id FROM tasks WHERE type NOT IN ('job', 'note') AND status != 4"
+        ):
             yield f"the task {task_id} of a tree has not completed"
         effects = Counter(task_id for (task_id,) in self._select("SELECT task_id FROM effects"))
         tasks = {label: rest for label, *rest in self._select("SELECT group_name, id, status FROM tasks")}

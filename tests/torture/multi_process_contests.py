@@ -18,7 +18,7 @@ DAY = timedelta(days=1)
 
 INVARIANTS = """
 SELECT count(*) || ' active tasks had the key ' || deduplication_key FROM tasks
-WHERE status < 4 AND deduplication_key IS NOT NULL GROUP BY deduplication_key HAVING count(*) > 1
+WHERE status < 4 AND type != 'note' AND deduplication_key IS NOT NULL GROUP BY deduplication_key HAVING count(*) > 1
 UNION ALL
 SELECT 'the waiting task ' || task.id || ' had lost a dependency'
 FROM edges JOIN tasks AS task ON task."row" = edges.task
@@ -51,10 +51,10 @@ async def _contest(member, job, number):
     async def call(verb):
         nonlocal task_id
         if verb == "enqueue":
-            task_id = await queue.enqueue(job, group=key, deduplication_key=key, delay=DAY)
+            task_id = await queue.enqueue(job, group=key, deduplication_key=key, replace=False, delay=DAY)
         elif verb == "depend":
             # The second dependency keeps it waiting.
-            needs = [task_id, await queue.enqueue(job, deduplication_key="anchor", delay=DAY)]
+            needs = [task_id, await queue.enqueue(job, deduplication_key="anchor", replace=False, delay=DAY)]
             await queue.enqueue(job, depends_on=needs, on_dependency_failure=DependencyFailurePolicy.RUN)
         elif await getattr(queue, verb)(task_id) == 0:
             return "refused"

@@ -2,6 +2,7 @@
 
 Outside contests and trees a task has one caller, which follows a script, so all answers and changes are known.
 SIGTERM closes the queue, SIGUSR1 stops and starts it, and SIGUSR2 kills the process at its next commit of a change.
+SIGHUP has it carry out the orders of `multi_process_edits`.
 """
 
 import asyncio
@@ -23,9 +24,10 @@ from durable_queue import DurableQueue, DurableQueueError, TaskStateError
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 from tests.torture.journal import Journal
 from tests.torture.multi_process_contests import keep_contesting
+from tests.torture.multi_process_edits import Editor
 from tests.torture.multi_process_trees import FUNCTIONS, keep_sharing
 
-CALLERS = 9
+CALLERS = 10
 GRACE = timedelta(milliseconds=50)
 
 
@@ -35,6 +37,7 @@ class Call(NamedTuple):
     verb: str
     answer: object
     change: str | None = None
+    options: tuple[tuple[str, int], ...] = ()
 
 
 ID = "the id"
@@ -43,17 +46,20 @@ HOLD = Call("hold", 1, "hold")
 RELEASE = Call("release", 1, "release")
 CANCEL = Call("cancel", True, "cancel")
 RETRY = Call("retry", ID, "retry")
+LATER, NOW = (Call("reschedule", ID, "move", (("delay", seconds),)) for seconds in (3600, 0))
+MOVE_UP = Call("reschedule", ID, "priority", (("priority", 1),))
 COMPLETED, FAILED, CANCELLED = (Call("wait", status) for status in ("completed", "failed", "cancelled"))
 
 SCRIPTS = {
     "plain": [ENQUEUE, COMPLETED, Call("cancel", False), Call("retry", "TaskStateError")],
     "delayed": [ENQUEUE, HOLD, Call("hold", 0), RELEASE, HOLD, CANCEL, RETRY, RELEASE, COMPLETED],
+    "moved": [ENQUEUE, LATER, MOVE_UP, NOW, COMPLETED],
     # It fails again at once, so a repeated request would be accepted.
     "failing": [ENQUEUE, FAILED, RETRY, FAILED, RETRY, FAILED],
     # A running task is cancelled only after the answer, when its handler has ended.
     "endless": [ENQUEUE, CANCEL, CANCELLED, RETRY, CANCEL, CANCELLED],
 }
-HAVE_EFFECTS = ("plain", "delayed")
+HAVE_EFFECTS = ("plain", "delayed", "moved")
 
 
 @attrs.frozen
@@ -106,6 +112,7 @@ class Member:
         self.queue.register(Job, self.handle)
         for function in FUNCTIONS:
             self.queue.register(function)
+        self.editor = Editor(self)
 
     def outcome_of(self, error):
         """Return the name of an error; "abandoned" if a stop has given up a write that outlasted its grace."""
@@ -146,12 +153,12 @@ class Member:
             self.journal.note("call", label=label, script=script, state=self.queue.run_state)
             try:
                 if call is ENQUEUE:
-                    delay = timedelta(days=1) if script == "delayed" else None
+                    delay = timedelta(days=1) if script in ("delayed", "moved") else None
                     answer = task_id = await self.queue.enqueue(
                         Job(script, self.name), group=label, delay=delay
                     )
                 else:
-                    answer = await getattr(self.queue, call.verb)(task_id)
+                    answer = await getattr(self.queue, call.verb)(task_id, **dict(call.options))
             except TaskStateError:
                 answer = "TaskStateError"
             except DurableQueueError as error:
@@ -188,10 +195,14 @@ class Member:
         await self.queue.start()
         # The callers are never cancelled: a call that `close` leaves waiting keeps the process from exiting.
         async with asyncio.TaskGroup() as group:
+            asyncio.get_running_loop().add_signal_handler(
+                signal.SIGHUP, lambda: group.create_task(self.editor.obey())
+            )
             group.create_task(self.report_states())
             group.create_task(keep_contesting(self, Job("plain", self.name)))
             group.create_task(keep_sharing(self))
-            for _ in range(CALLERS - 2):
+            group.create_task(self.editor.keep_editing())
+            for _ in range(CALLERS - 3):
                 group.create_task(self.keep_calling())
             while await signals.get() == signal.SIGUSR1:
                 self.is_stopped = True
