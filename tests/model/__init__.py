@@ -2,4 +2,4 @@
 
 import pytest
 
-pytest.register_assert_rewrite("tests.model.sides", "tests.model.walk")
+pytest.register_assert_rewrite("tests.model.latest", "tests.model.sides", "tests.model.walk")

@@ -5,6 +5,7 @@ import logging
 from contextlib import ExitStack
 from functools import partial
 
+from tests.model.changes import story_of_changes
 from tests.model.databases import postgres_schema, sqlite_file
 from tests.model.walk import go, tell_stories
 
@@ -14,7 +15,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.model", description=__doc__)
     parser.add_argument("--walks", type=int, default=420)
     parser.add_argument("--steps", type=int, default=60)
-    parser.add_argument("--stories", type=int, default=500, help="of trees, after the walks")
+    parser.add_argument("--stories", type=int, default=500, help="of trees and of changes, after the walks")
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
     parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")
@@ -36,9 +37,10 @@ def main() -> None:
                 database=database,
             )
         tell_stories(range(options.seed, options.seed + options.stories), database)
+        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_changes)
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
-        f"and {options.stories} stories of trees: all as the clauses say"
+        f"and {options.stories} stories each of trees and of changes: all as the clauses say"
     )
 
 

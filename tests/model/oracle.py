@@ -60,7 +60,7 @@ class Item:
         is_interrupted: whether a hold is stopping its handler; not stored.
         is_forced: whether its coroutine is being cancelled too; not stored.
         planned_at: when its retry was given its time; None for a postponement.
-        brought_forward: how often `retry` has made it due, which is a write even if it was due already.
+        brought_forward: how often `retry` or `reschedule` has set its time, which is a write even if that stays.
         references: for each that its handlers have taken, its text if S9.3 gives one.
         reference: the index among them of its last hand-off, until the next start.
         was_set_back: whether its count of attempts has ever gone back.
@@ -74,6 +74,8 @@ class Item:
         every: the interval of the schedule `node.name`, while this is its planned run.
         written_at: when that planned run was last changed.
         planned_for: the time of a run.
+        is_extra: whether `reschedule` has made this run.
+        claimed_priority: its priority when its last attempt began; not stored.
     """
 
     id: str
@@ -125,6 +127,8 @@ class Item:
     every: timedelta | None = None
     written_at: datetime | None = None
     planned_for: datetime | None = None
+    is_extra: bool = False
+    claimed_priority: int = attrs.field(default=0, eq=False)
 
     @property
     def depends_on(self) -> tuple[str, ...]:
@@ -263,11 +267,11 @@ class Oracle:
 
     def enqueue(self, plan: Plan, *, elsewhere: bool) -> dict[str, str]:
         """S2.6, S22.9: return the ids of the tasks that were asked for."""
-        stands_for = self._store(plan, self._created_at(elsewhere=elsewhere), elsewhere=elsewhere)
+        stands_for = self._store(plan, self.created_at(elsewhere=elsewhere), elsewhere=elsewhere)
         return {name: stands_for[name] for name in plan.asked}
 
-    def _created_at(self, *, elsewhere: bool) -> datetime:
-        """S1.9."""
+    def created_at(self, *, elsewhere: bool) -> datetime:
+        """S1.9: return the time of creation for a call."""
         self._newest[elsewhere] = max(self.now, self._newest.get(elsewhere, self.now))
         return self._newest[elsewhere]
 
@@ -988,7 +992,7 @@ class Oracle:
         """S23.1, S23.5, S23.7, S23.8."""
         if plan.returned and how != "return":
             raise RefusedError("TaskStateError")
-        created, known = self._created_at(elsewhere=False), set(self.items)
+        created, known = self.created_at(elsewhere=False), set(self.items)
         if item.asked_to_stop:
             if how == "return":
                 raise RefusedError("TaskCancelledError")
@@ -1264,6 +1268,7 @@ class Oracle:
         first.argument = self._filled_in(first.inputs) if first.node.type in FUNCTIONS else None
         first.is_forced = first.is_interrupted = False
         first.has_started, first.steps_used = True, ()
+        first.claimed_priority = first.node.priority or 0
         if first.node.type == "rated":
             self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
@@ -1310,7 +1315,7 @@ class Oracle:
             self.items[next_id].held, run.every = run.held, None
 
     def _add_run(
-        self, task_id: str, node: Node, every: timedelta, *, due: datetime, created: datetime
+        self, task_id: str, node: Node, every: timedelta | None, *, due: datetime, created: datetime
     ) -> None:
         self.events.append(("TaskEnqueued", task_id))
         self.items[task_id] = run = Item(
@@ -1471,6 +1476,7 @@ def _with_inheritance(
     metadata = (by.node.metadata or {}) if by else captured
     if by and by.is_run:
         group = f"{by.node.name}@{by.planned_for.isoformat(timespec='microseconds')}"
+        group += f"/{by.id}" if by.is_extra else ""
     passed = {use.task: (group, priority, metadata, by.id) for use in plan.returned}
     passed |= dict.fromkeys(plan.asked, (group, priority, metadata, None))
     nodes, parents = {}, {}

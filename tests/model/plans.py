@@ -40,7 +40,8 @@ class Node:
     Attributes:
         type: free; single, of which one runs at a time while the gate is open; rated, of which `RATE` start within
             `RATE_SPAN`; function; limited, a function of which one runs at a time in each lane; or once, a function
-            with ``rerun_interrupted=False``.
+            with ``rerun_interrupted=False``. The type foreign is like free, but some consumers lack it.
+        version: the number of the call, if its arguments are to differ from those of all others.
         lane: what `limit_by` returns.
         depends_on: names of the same plan, or ids of stored tasks.
         inputs: the outputs that a function takes.
@@ -52,6 +53,7 @@ class Node:
 
     name: str
     type: str = "free"
+    version: int | None = None
     lane: str | None = None
     priority: int | None = None
     depends_on: tuple[str, ...] = ()
@@ -67,6 +69,16 @@ class Node:
     deduplicate_running: bool = True
     most: int = 1
     wait: timedelta = timedelta(0)
+
+    @property
+    def secret(self) -> str:
+        """What its arguments have."""
+        return f"{SECRET}{self.version or ''}"
+
+    @property
+    def idempotency_key(self) -> str | None:
+        """Every second numbered call has one."""
+        return f"call {self.version}" if self.version and self.version % 2 else None
 
     def __repr__(self) -> str:
         given = attrs.asdict(self, recurse=False, filter=lambda field, value: value != field.default)

@@ -1,6 +1,7 @@
 """A whole queue on one kind of storage, with its own clock and handlers that end when they are told to."""
 
 import asyncio
+import re
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
@@ -25,10 +26,12 @@ from durable_queue import (
 from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect_events, crash
-from tests.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, Oracle, RefusedError
+from tests.model.changing import ChangingOracle
+from tests.model.latest import Witness
+from tests.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, RefusedError
 from tests.model.plans import CAPTURED, FUNCTIONS, SECRET, Plan
 from tests.model.secrecy import Secrecy
-from tests.model.tasks import CLASSES, Tasks
+from tests.model.tasks import CLASSES, Foreign, Tasks
 from tests.queue.common import settle
 from tests.support import Anything, Other, Work
 
@@ -136,7 +139,7 @@ class Side:
         self.clock = Clock()
         self.gate = ManualGate()
         self.references: defaultdict[str, list[str]] = defaultdict(list)
-        self.oracle = Oracle(
+        self.oracle = ChangingOracle(
             self.clock.now(),
             slots=slots,
             is_prompt=is_complete,
@@ -145,6 +148,7 @@ class Side:
         )
         self.tasks = Tasks(self._work, with_metadata=is_complete)
         self.secrecy = Secrecy(encrypted)
+        self.witness = Witness()
         self.records: list[StoredTask] = []
         self.standby: Program | None = None
         self._slots = slots
@@ -176,15 +180,21 @@ class Side:
             retention=self._retention,
             standby=standby,
             failure_history=2,
+            on_unknown_type="hold",
             converter=_CONVERTER,
             encryption=self.secrecy.keys,
             middleware=self._middleware,
             capture=self._capture,
         )
-        queue.register(Work, self._work)
+        queue.register(Work, self._work_on)
         queue.add_gate("gate", self.gate)
-        queue.register(Other, self._work, max_concurrent=1, requires=["gate"])
-        queue.register(Anything, self._work, rate_limit=RateLimit(RATE, per=RATE_SPAN))
+        queue.register(Other, self._work_on, max_concurrent=1, requires=["gate"], defer_on={OSError: "gate"})
+        queue.register(Anything, self._work_on, rate_limit=RateLimit(RATE, per=RATE_SPAN))
+        if self.oracle.knows_foreign:
+            queue.register(Foreign, self._work_on)
+        elif storage.consumer_mailbox is None:
+            # No second queue can ask it to replace such a task, so it has to make that call itself.
+            queue.register(Foreign)
         for function in self.tasks.functions.values():
             queue.register(function)
         return Program(opened, storage, queue, opened.enter_context(collect_events(queue)))
@@ -269,11 +279,12 @@ class Side:
     async def call(
         self,
         ask: Callable[[DurableQueue], Awaitable[Any]],
-        expect: Callable[[Oracle], Any],
+        expect: Callable[[ChangingOracle], Any],
         *,
         ids: Sequence[str] = (),
         is_enqueue: bool = False,
         way: Way = None,
+        hear: Callable[[Any], None] = lambda _: None,
     ) -> None:
         """Make a public call and hold its answer against the oracle's.
 
@@ -283,6 +294,7 @@ class Side:
             ids: what the id generator gives meanwhile.
             is_enqueue: whether a second queue can make it without a mailbox.
             way: a fault of its write goes to the caller (S10.3).
+            hear: takes the answer, or the name of the error.
         """
         fault = way if isinstance(way, Fault) else None
         self._ids.extend(ids)
@@ -311,6 +323,7 @@ class Side:
                 )
         except (DurableQueueError, NotImplementedError) as error:
             answer = type(error).__name__
+        hear(answer)
         agree(answer, expected)
         self._ids.clear()
 
@@ -337,7 +350,10 @@ class Side:
         await self._until_idle()
         self.clock.poll()
         # Only the arrival of a task is announced in both (S19.9).
-        self._announced_elsewhere += [event for event in _told(events) if event[0] != "TaskEnqueued"]
+        is_alone = self.queue.run_state is RunState.IDLE
+        self._announced_elsewhere += [
+            event for event in _told(events) if is_alone or event[0] != "TaskEnqueued"
+        ]
         return asking.result()
 
     async def _ask_keyless(self, ask: Callable[[DurableQueue], Awaitable[Any]]) -> Any:
@@ -423,6 +439,7 @@ class Side:
         self.storage.clear()
         self._ids.clear()
         self.records = await self.queue.get_tasks()
+        self.witness.judge(self.records)
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
         self.oracle.learn_dependencies({task.id: task.depends_on for task in self.records})
         self.oracle.learn_causes({task.id: _cause(task) for task in self.records})
@@ -493,6 +510,7 @@ class Side:
             if item.holds_slot:
                 expected = {
                     "argument": item.argument if item.node.type in FUNCTIONS else self.tasks.alone(item.node),
+                    "secret": item.node.secret,
                     "metadata": self._metadata_of(item),
                     "enclosed": task.id if self._middleware else None,
                 }
@@ -503,22 +521,30 @@ class Side:
             if item.has_started and (item.steps or self.storage.has_steps):
                 agree(await self.storage.get_step_names(task), list(item.steps))
 
-    async def _work(self, argument: object, context: TaskContext) -> object:
+    async def _work_on(self, instance: Any, context: TaskContext) -> object:
+        [number] = attrs.astuple(instance)
+        return await self._work(instance, context, str(number))
+
+    async def _work(self, argument: object, context: TaskContext, secret: str) -> object:
         orders = self._at_work[context.task_id] = asyncio.Queue()
         self._given[context.task_id] = {
             "argument": argument,
+            "secret": secret,
             "metadata": dict(context.metadata),
             "enclosed": _enclosed.get(),
         }
         try:
-            while callable(order := await orders.get()):
-                await order(context)
+            with self.witness.watching(context.task_id, secret):
+                while callable(order := await orders.get()):
+                    await order(context)
         finally:
             self._at_work.pop(context.task_id, None)
         how, plan = order
         outputs = plan and self.tasks.add_to(context, plan)
         if how == "raise":
             raise ValueError(f"{SECRET} told to fail")
+        if how == "defer":
+            raise OSError
         if how == "hand off":
             await self._hand_off(context)
         if how == "postpone":
@@ -573,7 +599,8 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
         "schedule": item.every and (item.node.name, item.every),
         "result": item.result,
         "metadata": metadata,
-        "secret in the payload": True,
+        "secret in the payload": item.node.secret,
+        "name and idempotency key": item.node.version and (item.node.name, item.node.idempotency_key),
         "secret in the error": item.reason in ("ValueError", "HandOffError"),
         "reason": item.error_type,
         "roots": item.roots if item.reason == "DependencyFailedError" else None,
@@ -583,6 +610,9 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
 def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
     known = expected.get(task.id, {})
     cause = _cause(task)
+    if task.type == "foreign" and _reason(task) == "TaskParkedError":
+        # No clause says when a claim comes across it.
+        task = attrs.evolve(task, held=task.hold_reason == "requested", last_failure=None)
     return {
         "place": (task.created_at, task.sequence, task.id),
         "status": task.status.value,
@@ -607,7 +637,9 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "schedule": task.schedule and (task.schedule.name, task.schedule.every),
         "result": task.result,
         "metadata": task.metadata,
-        "secret in the payload": SECRET in task.payload_text,
+        "secret in the payload": "".join(re.findall(rf"{SECRET}\d*", task.payload_text)),
+        "name and idempotency key": known.get("name and idempotency key")
+        and (task.name, task.idempotency_key),
         "secret in the error": task.last_failure is not None and SECRET in task.last_failure.error,
         "reason": _reason(task),
         # One of several that ended together is named.

@@ -6,7 +6,7 @@ Drawn by plain dice, since Hypothesis mostly repeats the simplest values of so l
 from collections.abc import Sequence
 from datetime import timedelta
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from tests.model.plans import FUNCTIONS, METADATA, Node, Use
 from tests.model.sides import ELSEWHERE, Fault, Way
@@ -44,14 +44,17 @@ class Event(NamedTuple):
     """One step of a story.
 
     Attributes:
-        what: enqueue, together, one of `ENDS` or one of `REMEDIES`.
+        what: enqueue, together, defer, change, change while stopped,
+            or one of `ENDS`, `REMEDIES` and `changes.BETWEEN`.
         which: chooses the task.
+        change: a `Call` or a `Move` of `changes`.
     """
 
     what: str
     which: int = 0
     growth: Growth | None = None
     way: Way = None
+    change: Any = None
 
 
 def story(seed: int, length: int) -> list[Event]:

@@ -4,11 +4,22 @@ from collections.abc import Awaitable, Callable
 from functools import wraps
 from typing import Any
 
+import attrs
+
 from durable_queue import DependencyFailurePolicy, RetryPolicy, TaskContext, TaskGraph, task
-from tests.model.plans import DEFAULT, FUNCTIONS, SECRET, Node, Plan, Use, nested
+from tests.model.plans import DEFAULT, FUNCTIONS, Node, Plan, Use, nested
 from tests.support import Anything, Other, Work
 
-CLASSES = {"free": Work, "single": Other, "rated": Anything}
+
+@attrs.frozen
+class Foreign:
+    """A task that some consumers do not know."""
+
+    task_type = "foreign"
+    n: int
+
+
+CLASSES = {"free": Work, "single": Other, "rated": Anything, "foreign": Foreign}
 
 
 def as_bound(function):
@@ -23,26 +34,26 @@ def as_bound(function):
 
 
 class Tasks:
-    """The task functions of one side, which all pass their argument to a handler.
+    """The task functions of one side, which all pass their argument and their secret to a handler.
 
     Args:
         with_metadata: whether tasks get that of their nodes, which some storages refuse.
     """
 
     def __init__(
-        self, handler: Callable[[object, TaskContext], Awaitable[object]], *, with_metadata: bool
+        self, handler: Callable[[object, TaskContext, str], Awaitable[object]], *, with_metadata: bool
     ) -> None:
         @as_bound
         async def function(argument, lane, secret, unused=print):
-            return await handler(argument, TaskContext.current())
+            return await handler(argument, TaskContext.current(), secret)
 
         @as_bound
         async def limited(argument, lane, secret, unused=print):
-            return await handler(argument, TaskContext.current())
+            return await handler(argument, TaskContext.current(), secret)
 
         @as_bound
         async def once(argument, lane, secret, unused=print):
-            return await handler(argument, TaskContext.current())
+            return await handler(argument, TaskContext.current(), secret)
 
         self._with_metadata = with_metadata
         self.functions = {
@@ -54,9 +65,9 @@ class Tasks:
     def alone(self, node: Node, *values: object) -> Any:
         """Return the task of a node, without its options."""
         return (
-            self.functions[node.type].bind(nested(values), secret=SECRET, lane=node.lane)
+            self.functions[node.type].bind(nested(values), secret=node.secret, lane=node.lane)
             if node.type in FUNCTIONS
-            else CLASSES[node.type](int(SECRET))
+            else CLASSES[node.type](int(node.secret))
         )
 
     def graph_of(self, plan: Plan) -> TaskGraph:
@@ -78,7 +89,7 @@ class Tasks:
             node = plan.nodes[name]
             bare = self.alone(node, *(self._output(plan, use, made) for use in node.inputs))
             beside = self._options_beside(node) if name in plan.asked else {}
-            own = {option: value for option, value in self._options(node).items() if option not in beside}
+            own = {option: value for option, value in self.options(node).items() if option not in beside}
             made[name] = bare.options(**own) if node.type in FUNCTIONS else bare
         return made[name]
 
@@ -88,14 +99,15 @@ class Tasks:
 
     def _options_beside(self, node: Node) -> dict[str, Any]:
         """A call carries its own, except perhaps those of its turn."""
-        options = self._options(node)
+        options = self.options(node)
         if node.type not in FUNCTIONS:
             return options
         return {
             name: options[name] for name in ("delay", "depends_on") if node.is_turn_beside and name in options
         }
 
-    def _options(self, node: Node) -> dict[str, Any]:
+    def options(self, node: Node) -> dict[str, Any]:
+        """Return all options of a node, except its name."""
         options = {
             "priority": node.priority,
             "depends_on": node.depends_on,
@@ -103,6 +115,7 @@ class Tasks:
             "key": node.key,
             "deduplication_key": node.deduplication_key,
             "deduplicate_running": node.deduplicate_running,
+            "idempotency_key": node.idempotency_key,
             "group": node.group,
             "metadata": node.metadata if self._with_metadata else None,
             "delay": node.delay,

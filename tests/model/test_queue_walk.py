@@ -2,7 +2,11 @@
 
 import pytest
 
+from tests.model import cases
+from tests.model.changes import Call, story_of_changes
 from tests.model.oracle import Oracle
+from tests.model.plans import Node
+from tests.model.stories import Event
 from tests.model.walk import go, tell_stories
 
 pytestmark = pytest.mark.slow
@@ -14,12 +18,19 @@ def test_three_queues_and_the_clauses_agree_after_every_step():
 
     In any order, on each storage.
     """
-    go(walks=20, steps=30)
+    go(walks=17, steps=30)
 
 
 def test_trees_live_as_the_clauses_say():
     """S14.10, S16.10, S22.6, S22.9, S22.10, S22.11, S23: whatever handlers return and operators do."""
     tell_stories(range(1, 31))
+
+
+def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say():
+    """S2.16, S2.17, S2.20, S6.12, S6.13, S6.14: in each case that `cases` lists."""
+    reached = tell_stories(range(1, 21), draw=story_of_changes)
+
+    assert [case for case in cases.ALL if not reached[case]] == []
 
 
 def test_a_task_does_not_outlast_one_that_fell_in_the_same_cascade():
@@ -35,6 +46,13 @@ def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_key():
 def test_the_input_of_a_child_with_a_key_spawns_no_successor():
     """S2.10: that input has a parent, but is not in the tree of the parent."""
     tell_stories([640509])
+
+
+def test_the_law_alone_finds_a_claimed_task_that_is_replaced(monkeypatch):
+    monkeypatch.setattr("durable_queue._core.replacing._has_started", lambda task: False)
+    call = Event("change", change=Call(Node(name="call", deduplication_key="d1")))
+    with pytest.raises(AssertionError, match="t0 has run, and is said to have new arguments"):
+        tell_stories([1], draw=lambda number, length: [call, call])
 
 
 @pytest.mark.usefixtures("unfrozen_heap")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import traceback
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, nullcontext
 from datetime import datetime, timedelta
@@ -35,8 +36,11 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
+from tests.model import asking, cases
+from tests.model.changes import BETWEEN, Call, Move, story_of_changes
+from tests.model.changing import ChangingOracle
 from tests.model.databases import Database, sqlite_file
-from tests.model.oracle import REOPENABLE, Item, Oracle
+from tests.model.oracle import REOPENABLE, Item
 from tests.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan, Use
 from tests.model.secrecy import WHEN
 from tests.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
@@ -52,6 +56,9 @@ SCHEDULES = ("s1", "s2")
 
 LONGEST = 20
 """Seconds after which a step that would never end fails."""
+
+ROUNDS = 100
+"""How many steps may be needed until the last calls have run."""
 
 chances = st.integers(0, 9)
 """Which task: one of the newest, counted back; the last chance is one that nobody knows."""
@@ -114,7 +121,8 @@ class QueueWalk(RuleBasedStateMachine):
         self.trail: list[tuple[str, dict[str, Any]]] = []
         self._runner = asyncio.Runner(loop_factory=SettlingLoop)
         self._stores = ExitStack()
-        self._numbers, self._values = count(), count()
+        self._numbers, self._values, self._versions = count(), count(), count(1)
+        self.cases = cases.Cases()
         self._is_checked = False
         self.sides: dict[str, Side] = {}
 
@@ -217,12 +225,30 @@ class QueueWalk(RuleBasedStateMachine):
         """S22, S23: calls, children, their outcomes and what an operator does, amid what the other rules have left."""
         self._in_turn(*(partial(self._play, *event) for event in events))
 
-    def _play(self, what: str, which: int, growth: Growth | None, way: Way) -> None:
+    @rule(events=st.integers(0, 2**32).map(lambda number: story_of_changes(number, length=10)))
+    def change_the_mind(self, events: Sequence[Event]) -> None:
+        """S2.16, S6.12: calls are replaced and tasks are moved, amid what the other rules have left."""
+        self.run_tree(events=events)
+
+    def _play(
+        self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
+    ) -> None:
         running, fault = self.sides["memory"].oracle.running, None if way == ELSEWHERE else way
-        if what in REMEDIES:
+        self.cases.note_event(what)
+        if what == "change while stopped":
+            way = ELSEWHERE if isinstance(change, Call) else KEYLESS
+            self._while_stopped(partial(self._change, change, which, way, is_stopped=True), fault)
+        elif what == "change":
+            self._change(change, which, way)
+        elif what in REMEDIES or what in BETWEEN:
             self._remedy(what, which, way, fault)
         elif what == "enqueue":
             self._enqueue(self._nodes_of(growth), way, asked=growth.asked)
+        elif what == "defer":
+            if singles := [
+                one for one in running if self.sides["memory"].oracle.items[one].node.type == "single"
+            ]:
+                self._finish(singles, what, fault)
         elif what == "together":
             self._finish(running, "return", None, growth)
         elif running:
@@ -237,6 +263,10 @@ class QueueWalk(RuleBasedStateMachine):
         parent = pick(lambda item: item.children)
         user = pick(lambda item: item.taken or item.held_spawns)
         leaf = pick(lambda item: item.is_active and not item.children)
+        working = pick(lambda item: item.holds_slot)
+        run = attrs.asdict(
+            Node(name="s1", type=("free", "single")[which % 2], expires_in=HOUR * (which % 3) or None)
+        )
         cancel = partial(self.cancel, which=parent, force=False, way=way)
         retry = partial(self.retry, dependents=False, causes=False, fresh=False, way=way)
         delete = partial(self.delete, which=pick(lambda item: not item.is_active))
@@ -278,7 +308,78 @@ class QueueWalk(RuleBasedStateMachine):
             "keyless retry": partial(
                 self.retry_without_a_key, which=which, dependents=which > 2, fresh=False, fault=fault
             ),
+            "interrupt leaf": partial(self._hold, working, None, None if fault else way, interrupt=True),
+            "cancel running": partial(cancel, which=working),
+            "gate": self.open_or_close_the_gate,
+            "pause": self.pause_or_resume,
+            "clock": partial(self.set_the_clock, delta=(1 + which // 2) * HOUR, sign=(-1, 1)[which % 2]),
+            "standby": lambda: self.sides["memory"].standby or self.add_standby(paused=False),
+            "schedule": partial(
+                self.schedule, name="s1", every=2 * HOUR, wanted=run, holds=which > 3, way=way
+            ),
+            "park": partial(self._replace_a_parked_task, holds=which % 2 == 1, fault=fault),
         }[remedy]()
+
+    def _change(self, change: Call | Move, which: int, way: Way, *, is_stopped: bool = False) -> None:
+        # Without a mailbox, a call from elsewhere is made through the consumer.
+        counted = None if way == ELSEWHERE and len(self.sides) == 1 else way
+        counted = cases.STOPPED if is_stopped else counted
+        memory = self.sides["memory"]
+        if isinstance(change, Move):
+            task_id, extra_id = self._pick(which, asking.SUITS[change.target]), f"{next(self._numbers):08}"
+            with self.cases.of_move(memory.oracle, task_id, change, counted):
+                self._each(lambda side: asking.reschedule(side, task_id, change, extra_id, way))
+            return
+        version = next(self._versions)
+        node = attrs.evolve(change.node, name=f"call {version}", version=version)
+        plan = Plan.of([node], self._numbers, [node.name])
+        call = change._replace(node=node)
+        with self.cases.of_call(memory.oracle, call, counted, memory.records):
+            self._each(lambda side: asking.enqueue(side, call, plan, way, is_stopped=is_stopped))
+
+    def _replace_a_parked_task(self, *, holds: bool, fault: Fault | None) -> None:
+        """S16.5: a program that lacks the type consumes for a while, and another one goes on replacing."""
+
+        async def restart(side: Side, *, knows_foreign: bool) -> None:
+            await side.stop()
+            side.oracle.knows_foreign = knows_foreign
+            await side.restart(fault, adds_key=False)
+
+        oracle = self.sides["memory"].oracle
+        if oracle.holders("foreign"):
+            return
+        node = Node(name="call", type="foreign", deduplication_key="foreign", priority=9)
+        replace = partial(self._change, Call(node), 0, ELSEWHERE)
+        self._in_turn(
+            lambda: self._each(partial(restart, knows_foreign=False)),
+            replace,
+            *([lambda: self._hold(oracle.holders("foreign")[0].id, None, None)] if holds else []),
+            replace,
+            lambda: self._each(partial(restart, knows_foreign=True)),
+        )
+
+    def work_off(self) -> None:
+        """Take away all that keeps the last calls from running, and see them end."""
+        memory = self.sides["memory"]
+        self._in_turn(*(partial(self.unschedule, name=name, way=None) for name in SCHEDULES))
+        if not memory.oracle.is_gate_open:
+            self._in_turn(self.open_or_close_the_gate)
+        if memory.oracle.is_paused:
+            self._in_turn(self.pause_or_resume)
+        for _ in range(ROUNDS):
+            if not memory.witness.owed:
+                return
+            active = [task for task in memory.records if not task.status.is_terminal]
+            if held := [task.id for task in active if task.held]:
+                self._release(held[0], None, None)
+            elif self._running():
+                self._finish(self._running(), "return", None)
+            elif handed_off := [task.id for task in active if task.status is TaskStatus.RUNNING]:
+                self.report(which=handed_off[0], back=1, succeeded=True, way=None)
+            else:
+                self.let_time_pass(delta=2 * HOUR, fault=None)
+            self.everything_is_as_it_must_be()
+        raise AssertionError(f"{memory.witness.owed} have the last calls, and never run")
 
     @rule(
         wanted=options(),
@@ -492,7 +593,7 @@ class QueueWalk(RuleBasedStateMachine):
         )
 
     @rule(which=chances, back=st.integers(1, 2), succeeded=st.booleans(), way=ways)
-    def report(self, which: int, back: int, succeeded: bool, way: Way) -> None:
+    def report(self, which: int | str, back: int, succeeded: bool, way: Way) -> None:
         """S9.2, S9.3: outside work answers, in time, twice, late or about something else."""
         task_id = self._pick(which, lambda item: bool(item.references))
 
@@ -718,7 +819,10 @@ class QueueWalk(RuleBasedStateMachine):
         ]
 
     def _call(
-        self, ask: Callable[[DurableQueue], Awaitable[Any]], expect: Callable[[Oracle], Any], **how: Any
+        self,
+        ask: Callable[[DurableQueue], Awaitable[Any]],
+        expect: Callable[[ChangingOracle], Any],
+        **how: Any,
     ) -> None:
         self._each(lambda side: side.call(ask, expect, **how))
 
@@ -808,8 +912,15 @@ def go(
 
 
 @_small_batches()
-def tell_stories(numbers: Iterable[int], database: Database = sqlite_file) -> None:
-    """Play long stories of trees, each on empty storages; raise with what is essential of the first that goes wrong."""
+def tell_stories(
+    numbers: Iterable[int], database: Database = sqlite_file, draw: Callable[..., list[Event]] = story
+) -> Counter[str]:
+    """Play long stories, each on empty storages; raise with what is essential of the first that goes wrong.
+
+    Returns:
+        How often they have reached each of the `cases`.
+    """
+    reached: Counter[str] = Counter()
 
     def error_of(number: int, events: Sequence[Event]) -> Exception | None:
         walk = QueueWalk(database)
@@ -822,6 +933,9 @@ def tell_stories(numbers: Iterable[int], database: Database = sqlite_file) -> No
                 only_memory=number % 5 > 0,
             )
             walk.run_tree(events=events)
+            if draw is story_of_changes:
+                walk.work_off()
+            reached.update(walk.cases.reached)
         except Exception as error:  # noqa: BLE001 - raised below
             return error
         else:
@@ -831,13 +945,14 @@ def tell_stories(numbers: Iterable[int], database: Database = sqlite_file) -> No
             walk.teardown()
 
     for number in numbers:
-        events = story(number, length=40)
+        events = draw(number, length=40)
         if error := error_of(number, events):
             for index in reversed(range(len(events))):
                 if shorter := error_of(number, without := events[:index] + events[index + 1 :]):
                     events, error = without, shorter
             error.add_note("\n".join([f"in story {number}:", *map(str, events)]))
             raise error
+    return reached
 
 
 def _is_still_plain(side: Side) -> bool:
@@ -845,8 +960,13 @@ def _is_still_plain(side: Side) -> bool:
 
 
 def _comparable(records: Sequence[StoredTask]) -> dict[str, Any]:
-    """Leave out the references, which may be random; each side checks its own."""
-    return {task.id: task.to_json() | {"handOffReference": None} for task in records}
+    """Leave out the references, which may be random, and why a task is parked; each side checks its own."""
+    return {
+        task.id: task.to_json()
+        | {"handOffReference": None}
+        | ({"lastFailure": None} if task.type == "foreign" and task.held else {})
+        for task in records
+    }
 
 
 def _kept(storage: QueueStorage) -> Callable[[], AbstractAsyncContextManager[QueueStorage]]:

@@ -4,6 +4,7 @@ from functools import partial
 
 import pytest
 
+from tests.model.changes import story_of_changes
 from tests.model.databases import postgres_schema
 from tests.model.walk import go, tell_stories
 
@@ -17,3 +18,7 @@ def test_postgres_and_the_clauses_agree_after_every_step(postgres):
 
 def test_trees_live_as_the_clauses_say(postgres):
     tell_stories([5, 10, 15], partial(postgres_schema, postgres))
+
+
+def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say(postgres):
+    tell_stories([10], partial(postgres_schema, postgres), story_of_changes)
