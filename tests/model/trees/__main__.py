@@ -40,7 +40,10 @@ def main() -> int:
                 databases[storage] = partial(postgres_schema, stack.enter_context(Server()))
             for seed in range(first, first := first + (options.stories or STORIES[storage])):
                 story = draw_story(
-                    seed, is_cached=options.cache and seed % 3 == 0, has_cleanups=seed % 2 == 1
+                    seed,
+                    is_cached=options.cache and seed % 3 == 0,
+                    has_cleanups=seed % 2 == 1,
+                    has_changes=seed % 5 > 2,
                 )
                 outcome = tell(story, databases[storage])
                 for law in sorted(outcome.broken):

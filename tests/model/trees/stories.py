@@ -7,6 +7,7 @@ from tests.model.trees.programs import GROUPS, Program, draw_program
 
 ON_ROOTS = ("cancel", "force", "hold", "interrupt", "release", "retry", "retry", "fresh", "enqueue")
 ON_GROUPS = ("cancel group", "hold group", "interrupt group", "release group")
+CHANGES = ("start now", "put off", "move up", "move down", "replace")
 ON_QUEUE = ("stop", "kill", "kill while writing", "wait")
 
 
@@ -15,7 +16,8 @@ class Event(NamedTuple):
 
     Attributes:
         what: "proceed" lets a handler end. "enqueue", "enqueue behind" and "chain" store roots. "clean up" stores a
-            dependent of a root with the policy RUN. The others are in `ON_ROOTS`, `ON_GROUPS` and `ON_QUEUE`.
+            dependent of a root with the policy RUN. The others are in `ON_ROOTS`, `ON_GROUPS`, `ON_QUEUE`
+            and `CHANGES`.
         names: the roots or the group.
         which: chooses among the running handlers, or among the tasks of a root that was enqueued several times.
         is_elsewhere: whether the call is made through a second queue.
@@ -38,7 +40,9 @@ class Story(NamedTuple):
     events: tuple[Event, ...]
 
 
-def draw_story(seed: int, *, is_cached: bool = False, has_cleanups: bool = False) -> Story:
+def draw_story(
+    seed: int, *, is_cached: bool = False, has_cleanups: bool = False, has_changes: bool = False
+) -> Story:
     """Return the story of a seed. Most use only a few kinds of events, so that these meet each other often."""
     dice, program = Random(f"story {seed}"), draw_program(seed)
     if is_cached:
@@ -78,4 +82,9 @@ def draw_story(seed: int, *, is_cached: bool = False, has_cleanups: bool = False
     for root in program.roots if has_cleanups else ():
         stored = next(place for place, one in enumerate(events, 1) if root in one.names)
         events.insert(stored + dice.choice((0, 0, 5)), event("clean up", root))
+    for _ in range(dice.randint(3, 10) if has_changes else 0):
+        root = dice.choice(program.roots)
+        stored = next(place for place, one in enumerate(events, 1) if root in one.names)
+        place = dice.choice((stored, dice.randint(stored, len(events))))
+        events.insert(place, event(dice.choice(CHANGES), root))
     return Story(seed, program, slots, tuple(events))

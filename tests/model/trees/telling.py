@@ -24,7 +24,7 @@ from tests.model.sides import Clock
 from tests.model.trees.handlers import Handlers, Run
 from tests.model.trees.log import Log
 from tests.model.trees.programs import DELAY
-from tests.model.trees.stories import ON_GROUPS, ON_ROOTS, Event, Story
+from tests.model.trees.stories import CHANGES, ON_GROUPS, ON_ROOTS, Event, Story
 from tests.queue.common import settle
 
 DEADLINE = 60
@@ -69,6 +69,8 @@ class _Telling:
         self._cancelled, self._held = set(), set()
         self._not_before, self._behind = {}, {}
         self._own_times = {}
+        self._on_their_own: set[str] = set()
+        """The calls that have started or got a time of their own, and so do not move with their root."""
         self._hits: set[str] = set()
 
         @task
@@ -149,7 +151,7 @@ class _Telling:
         await self._start()
 
     async def _ask(self, method: str, *arguments, is_elsewhere: bool = False, **options):
-        """Call a method of a queue, and return its answer; None if it refuses a retry."""
+        """Call a method of a queue, and return its answer; None if it refuses a retry or a change."""
         shown = [repr(one) for one in arguments if isinstance(one, str)]
         shown += [f"{option}={value!r}" for option, value in options.items()]
         is_elsewhere &= not isinstance(self._storage.inner, MemoryQueueStorage)
@@ -161,7 +163,7 @@ class _Telling:
             else:
                 answer = await getattr(self._queue, method)(*arguments, **options)
         except TaskStateError as error:
-            if method != "retry":
+            if method not in {"retry", "reschedule"} and "replace" not in options:
                 raise
             self._log.lines[line] += f" is refused: {error}"
             return None
@@ -198,6 +200,10 @@ class _Telling:
             if ids := self._roots.get(names[0]):
                 self._log.say(f"{what} {names[0]}")
                 await self._operate(event, {names[0]}, task_id=ids[-1 - which % len(ids)])
+        elif what in CHANGES:
+            if ids := self._roots.get(names[0]):
+                self._log.say(f"{what} {names[0]}")
+                await (self._replace(event) if what == "replace" else self._move(event, ids[-1]))
         elif what in ON_GROUPS:
             self._log.say(f"{what} {names[0]}")
             members = {name for name in self._roots if self._program.nodes[name].group == names[0]}
@@ -268,6 +274,51 @@ class _Telling:
         else:
             await self._follow_advice(target["task_id"], **way)
 
+    async def _move(self, event: Event, root_id: str) -> None:
+        """Reschedule a root, or for one `which` in three another unfinished task."""
+        active = await self._queue.get_tasks(status=[one for one in TaskStatus if not one.is_terminal])
+        active = [record for record in active if "name" in record.payload]
+        is_root = event.which % 3 > 0 or not active
+        record = await self._queue.get_task(root_id) if is_root else active[-1 - event.which % len(active)]
+        name, now = record.payload["name"], self._clock.now()
+        options = {
+            "start now": {"delay": 0},
+            "put off": {"delay": DELAY},
+            "move up": {"priority": record.priority + 1},
+            "move down": {"priority": record.priority - 1},
+        }[event.what]
+        answer = await self._ask("reschedule", record.id, **options, is_elsewhere=event.is_elsewhere)
+        has_no_time = record.status is TaskStatus.RUNNING or record.children or record.outlasts
+        if (answer is None) != bool(record.status.is_terminal or ("delay" in options and has_no_time)):
+            self._log.breach("a move is wrongly refused or accepted", name)
+        if answer is None or "delay" not in options:
+            return
+        at = now + timedelta(seconds=options["delay"])
+        # A retry drops the time of a task that has started (S6.7).
+        self._own_times[record.id] = None if record.started_at else at
+        for root in self._roots:
+            if name in self._program.below([root]):
+                self._not_before.pop(root, None)
+        if name not in self._roots:
+            self._on_their_own.add(name)
+        calls = self._program.below([name])
+        if calls.isdisjoint(self._on_their_own) and not any(
+            self._program.nodes[one].delay for one in calls - {name}
+        ):
+            self._not_before[name] = at
+
+    async def _replace(self, event: Event) -> None:
+        """Ask for a root again, to start at once. The arguments stay, because a name has one plain result."""
+        name = event.names[0]
+        node = self._program.nodes[name]
+        # A successor that it spawns is another call under the same key.
+        has_successor = any(self._program.nodes[one].deduplication_key == name for one in node.spawns)
+        if node.deduplication_key and not node.inputs and not has_successor:
+            call = self._handlers.call(name)
+            if task_id := await self._ask("enqueue", call, replace=True, is_elsewhere=event.is_elsewhere):
+                self._own_times[task_id] = None
+                self._roots[name] += [] if task_id in self._roots[name] else [task_id]
+
     async def _follow_advice(self, task_id: str, **way) -> bool:
         """Make the retries that `explain` advises, and return whether one was accepted."""
         advice = await self._queue.explain(task_id)
@@ -301,6 +352,7 @@ class _Telling:
             self._own_times.setdefault(record.id, None if record.has_turn_time else record.next_attempt_at)
         while self._handlers.started:
             run = self._handlers.started.pop(0)
+            self._on_their_own.add(run.name)
             if self._clock.now() < (self._own_times.get(run.task_id) or self._clock.now()):
                 self._log.breach("a call starts before its own time", run.label)
             for root in self._roots:

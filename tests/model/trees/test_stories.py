@@ -40,6 +40,16 @@ def test_no_cleanup_starts_while_its_job_works():
     assert any("the cleanup of" in str(outcome) for outcome in outcomes)
 
 
+def test_trees_that_are_moved_or_replaced_give_what_their_plain_calls_give():
+    """S2.16, S6.12, S6.13: and no call starts before the time that it was moved to."""
+    outcomes = [tell(draw_story(seed, has_changes=True), memory) for seed in range(113, 123)]
+
+    assert [str(outcome) for outcome in outcomes if outcome.broken] == []
+    lines = [line for outcome in outcomes for line in outcome.lines if " -> " in line]
+    for call in ("delay=0", "delay=60", "priority=", "replace=True"):
+        assert any(call in line and ("reschedule" in line or "replace" in line) for line in lines), call
+
+
 @pytest.mark.parametrize("seed", [8, 410], ids=["failure", "default"])
 def test_a_task_can_take_the_keyed_input_of_a_task_that_waits_for_it(seed):
     """S23.14: a shared input waits only for the turn of its first user."""
