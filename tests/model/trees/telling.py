@@ -283,7 +283,7 @@ class _Telling:
         name, now = record.payload["name"], self._clock.now()
         options = {
             "start now": {"delay": 0},
-            "put off": {"delay": DELAY},
+            "put off": {"delay": 2 * DELAY},
             "move up": {"priority": record.priority + 1},
             "move down": {"priority": record.priority - 1},
         }[event.what]

@@ -46,7 +46,7 @@ def test_trees_that_are_moved_or_replaced_give_what_their_plain_calls_give():
 
     assert [str(outcome) for outcome in outcomes if outcome.broken] == []
     lines = [line for outcome in outcomes for line in outcome.lines if " -> " in line]
-    for call in ("delay=0", "delay=60", "priority=", "replace=True"):
+    for call in ("delay=0", "delay=120", "priority=", "replace=True"):
         assert any(call in line and ("reschedule" in line or "replace" in line) for line in lines), call
 
 
