@@ -88,6 +88,9 @@ class Witness:
                 self._owed.pop(task.deduplication_key, None)
                 if task.id in self._told:
                     self._owed[task.deduplication_key] = task.id
+                if task.children:
+                    # Its children do the work, and its handler is not called again (S23.6).
+                    self._last_run[task.deduplication_key] = task.id
 
     def _judge_start(self, start: _Start) -> None:
         task_id, secret, beside = start

@@ -343,7 +343,8 @@ class QueueWalk(RuleBasedStateMachine):
         async def restart(side: Side, *, knows_foreign: bool) -> None:
             await side.stop()
             side.oracle.knows_foreign = knows_foreign
-            await side.restart(fault, adds_key=False)
+            # No clause says whether others go first if the write that ends the parking fails.
+            await side.restart(None if knows_foreign else fault, adds_key=False)
 
         oracle = self.sides["memory"].oracle
         if oracle.holders("foreign"):

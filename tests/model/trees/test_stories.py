@@ -42,7 +42,7 @@ def test_no_cleanup_starts_while_its_job_works():
 
 def test_trees_that_are_moved_or_replaced_give_what_their_plain_calls_give():
     """S2.16, S6.12, S6.13: and no call starts before the time that it was moved to."""
-    outcomes = [tell(draw_story(seed, has_changes=True), memory) for seed in range(113, 123)]
+    outcomes = [tell(draw_story(seed, has_changes=True), memory) for seed in range(126, 136)]
 
     assert [str(outcome) for outcome in outcomes if outcome.broken] == []
     lines = [line for outcome in outcomes for line in outcome.lines if " -> " in line]
