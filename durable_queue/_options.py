@@ -120,8 +120,8 @@ def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: boo
     """Return a copy of the options, checked by name against a TypedDict."""
     if allowed is not QueueEnqueueOptions and ("replace" in options or "max_delay" in options):
         raise TypeError(
-            "replace and max_delay change a stored task, so only a queue's enqueue takes them; "
-            "write queue.enqueue(call, deduplication_key=..., replace=True)"
+            "only a queue's enqueue takes replace and max_delay, because they change a stored task; "
+            "pass them to queue.enqueue(...), or leave them out here"
         )
     check_option_names(options, allowed)
     # A priority or a delay may come from a cell of a table.
@@ -140,7 +140,7 @@ def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: boo
     return {**options, "depends_on": depends_on}
 
 
-def checked_move(
+def checked_reschedule_options(
     delay: object, run_at: object, priority: object
 ) -> tuple[timedelta | None, datetime | None, int | None]:
     """Return the arguments of `reschedule`, checked as the options with these names are."""

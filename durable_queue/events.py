@@ -79,7 +79,7 @@ class TaskEvent(QueueEvent):
 
 @attrs.frozen(kw_only=True)
 class TaskEnqueued(TaskEvent):
-    """A task was stored. No event is sent for an enqueue that was deduplicated.
+    """A task was stored. No event is sent for an enqueue that was deduplicated, or that replaced a waiting task.
 
     The consumer also sends it for the tasks that other processes store. Of the tasks that it notices together, it
     announces the first 100, and an `EventsMissed` counts the rest.

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
-from datetime import datetime
+from collections.abc import Awaitable, Collection, Mapping
+from datetime import datetime, timedelta
 from typing import TypeVar
 
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core import cancelling, holding, operations
 from durable_queue._core.reopening import reopen, retry
+from durable_queue._core.rescheduling import reschedule
 from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_id_or_group, check_name, instant_before
 from durable_queue.clock import Duration
@@ -94,9 +95,12 @@ class Preview:
             raise
 
 
-async def try_rule(preview: Preview, rule: Callable[[Transaction], Awaitable[_T]]) -> _T:
-    """Try out a change for which `Preview` has no method. This is for the library's own modules."""
-    return await preview._try(rule(preview._tx))  # noqa: SLF001 - the same module
+async def reschedule_in(preview: Preview, task_id: str, delay: timedelta | None, priority: int | None) -> str:
+    """Try out `DurableQueue.reschedule`. This is for the library's own modules."""
+    tx = preview._tx  # noqa: SLF001 - the same module
+    return await preview._try(  # noqa: SLF001 - as above
+        reschedule(tx, task_id, delay=delay, run_at=None, priority=priority, extra_id="extra run")
+    )
 
 
 async def retry_keeping_time(

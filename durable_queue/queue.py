@@ -60,7 +60,13 @@ from durable_queue._engine.migration import Migrate
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
-from durable_queue._options import QueueEnqueueOptions, SharedOptions, checked_move, label, wants_to_replace
+from durable_queue._options import (
+    QueueEnqueueOptions,
+    SharedOptions,
+    checked_reschedule_options,
+    label,
+    wants_to_replace,
+)
 from durable_queue._register_options import FIRST_VERSION
 from durable_queue._util.checks import (
     check_choice,
@@ -521,8 +527,8 @@ class DurableQueue:
                   the key has not started, it takes the arguments and options of this call, and keeps its id, group and
                   hold. If it has started, this call is stored behind it. By default the call is dropped, and the log
                   warns if it differs from the stored one. False drops it without a warning.
-                * ``max_delay=None``: with `replace`, each call begins the `delay` again. The task is due at the latest
-                  this long after the first call that it stands for.
+                * ``max_delay=None``: with `replace`, each call begins the `delay` again. Whatever `delay` or `run_at`
+                  the calls have, the task is due at the latest this long after it was first stored.
 
         Returns:
             The id of the new task. If a task already has the key, the id of that task.
@@ -541,12 +547,15 @@ class DurableQueue:
             TypeError: an option is unknown or has the wrong type.
             ValueError: an option has an impossible value.
             QueueClosedError: the queue is closed.
-            QueueStateError: the call comes from another event loop.
+            QueueStateError: the call comes from another event loop, or the consumer is too old for `replace`.
         """
         nodes = one_node(task, options, QueueEnqueueOptions)
         given = nodes[0].options
         if given and wants_to_replace(given):
-            return await self._engine.replacer.enqueue(nodes[0])
+            from durable_queue._engine.calls.replacing import replace
+
+            engine = self._engine
+            return await replace(nodes[0], engine.drafter, engine.dispatcher, engine.begin_call)
         ids = await self._enqueue(nodes, warns="deduplication_key" in given and given.get("replace") is None)
         return ids[FIRST]
 
@@ -1197,8 +1206,8 @@ class DurableQueue:
         time of their own move with the task. The call uses up no attempt. The task still waits for its dependencies,
         and for any hold, gate or limit.
 
-        The priority also goes to the unfinished inputs and children that had the same priority, and to those that a
-        running attempt adds.
+        The priority also goes to the unfinished inputs and children that had the same priority, unless they have a
+        key. The tasks that a running attempt adds get the new priority too.
 
         The next run of a schedule takes only ``delay=0``. That stores an extra run, and all planned times stay.
 
@@ -1219,11 +1228,12 @@ class DurableQueue:
             TypeError: neither a time nor a priority is given, or an argument has the wrong type.
             ValueError: an argument has an impossible value, or both `delay` and `run_at` are given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
+            QueueStateError: the consumer is too old for this call.
         """
         from durable_queue._engine.calls.operations import Reschedule
 
         check_name(task_id, "task_id")
-        return await self._call(Reschedule(task_id, *checked_move(delay, run_at, priority)))
+        return await self._call(Reschedule(task_id, *checked_reschedule_options(delay, run_at, priority)))
 
     async def delete(self, task_id: str) -> None:
         """Delete a task that has ended and that no other task needs.
@@ -1633,6 +1643,8 @@ class DurableQueue:
     def _load_ahead(self) -> None:
         """Load what the methods import late. A service may run out of descriptors, or outlive its installation."""
         import durable_queue._engine.calls.bodies
+        import durable_queue._engine.calls.open_requests
+        import durable_queue._engine.calls.replacing
         import durable_queue._engine.limits.lanes
         import durable_queue.limits
         import durable_queue.preview  # noqa: F401

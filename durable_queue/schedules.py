@@ -107,7 +107,7 @@ class Schedule:
         next_at: the planned time of its next run, aware UTC; a time that has passed when that run could not start yet.
             None when the program that ran it last could not compute it: call `DurableQueue.schedule` again.
         task_type: the type name of the next run.
-        task_id: the id of the next run, to hold or cancel it.
+        task_id: the id of the next run, to hold, cancel or `reschedule` it. Each run has another id.
         held: whether the next run is held, which pauses the schedule.
     """
 

@@ -179,7 +179,7 @@ def were_attempts_reset(task: StoredTask) -> bool:
     return task.attempts_reset or guess_attempts_reset(task)
 
 
-def has_time_of_user(task: StoredTask, user: StoredTask) -> bool:
+def has_time_from_owner(task: StoredTask, user: StoredTask) -> bool:
     """Whether an input has its time from a task that needs it, also if that fact was not stored."""
     return task.has_turn_time or guess_has_turn_time(task, user)
 

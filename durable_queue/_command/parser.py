@@ -296,7 +296,7 @@ class Parser:
             "reschedule",
             "change the start time or the priority of a task",
             "Holds, gates, limits and dependencies still apply. "
-            "For the next run of a schedule, --delay 0 adds an extra run.",
+            "TASK may be the name of a schedule, to which --delay 0 adds an extra run.",
         )
         add("task", metavar="TASK", type=_name, help=_TASK)
         add("--delay", metavar="TIME", type=_delay, help="due this long from now, such as 10m; 0 is now")

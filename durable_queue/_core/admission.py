@@ -19,10 +19,10 @@ from durable_queue._core.dependencies import (
     settle,
     state_of,
 )
-from durable_queue._core.keys import Access, find_holder, will_do_the_work
+from durable_queue._core.keys import Access, as_successor, find_holder, will_do_the_work
 from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._core.transitions import behind, changed, freeze, thaw
+from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
@@ -301,11 +301,8 @@ class _Holders:
                 self._tx, stored, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
             ):
                 self._by_key[key] = stored
-            elif self._tx.storage.keeps_children:
-                record = behind(record, [stored.id])
             else:
-                # The equal keys alone then say that this edge only orders the two.
-                record = changed(record, depends_on=(*record.depends_on, stored.id))
+                record = as_successor(self._tx, record, [stored.id])
         holder = self._by_key.setdefault(key, record)
         if holder.type != record.type:
             self.mistyped.add(draft.name)

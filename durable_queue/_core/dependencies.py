@@ -116,7 +116,7 @@ async def read_states(tx: Transaction, ids: Collection[str]) -> dict[str, Depend
 
 def excuse_deleted(task: StoredTask, states: dict[str, DependencyState]) -> None:
     """Count deleted dependencies as completed if a task has started before and does not need their outputs (S6.7)."""
-    if task.attempts > 0 or task.started_at is not None:
+    if transitions.was_claimed(task):
         gone = {id_ for id_, state in states.items() if state.status is None and state.is_readable}
         for id_ in gone and gone.difference(needed_outputs(task)):
             states[id_] = DependencyState(TaskStatus.COMPLETED, id_)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import Enum
 
 from durable_queue._core import transitions
@@ -70,6 +70,14 @@ async def will_do_the_work(
             if await _has_begun(tx, task):
                 return False
     return True
+
+
+def as_successor(tx: Transaction, task: StoredTask, ids: Sequence[str]) -> StoredTask:
+    """Return a new record that waits until some holders of its key have ended, however they end."""
+    if tx.storage.keeps_children:
+        return transitions.behind(task, ids)
+    # The equal keys alone then say that these edges only order the tasks.
+    return transitions.changed(task, depends_on=(*task.depends_on, *ids))
 
 
 def _is_giving_up(task: StoredTask) -> bool:

@@ -101,7 +101,7 @@ async def reopen(
     if task.status not in REOPENABLE:
         raise TaskStateError(
             f"task {task_id!r} is {task.status.value}; only failed or cancelled tasks can be retried, and those that "
-            "are scheduled for a retry" + (_AGAIN if task.status is TaskStatus.COMPLETED else "")
+            "are scheduled for a retry" + _instead_of_retry(task)
         )
     is_parent = task.children is not None
     if fresh and task.children is not None:
@@ -142,6 +142,12 @@ async def reopen(
         cascaded = await _cascaded_from(tx, [task_id], without=[task_id])
         await _reopen_unblocked(tx, cascaded, is_strict=True)
     return task_id
+
+
+def _instead_of_retry(task: StoredTask) -> str:
+    if task.status is TaskStatus.PENDING and task.next_attempt_at is not None:
+        return "; to start it sooner, reschedule it"
+    return _AGAIN if task.status is TaskStatus.COMPLETED else ""
 
 
 async def _check_keys_free(tx: Transaction, blocked: Iterable[StoredTask]) -> None:

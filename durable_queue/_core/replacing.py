@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 
 from durable_queue._core import transitions
 from durable_queue._core.admission import NO_METADATA
-from durable_queue._core.keys import find_holder
+from durable_queue._core.keys import as_successor, find_holder
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue.capabilities import Capability
@@ -47,18 +47,13 @@ async def replace(tx: Transaction, call: StoredTask, max_delay: timedelta | None
     if holder is not None and holder.type != call.type:
         raise TaskStateError(
             f"a call of {call.type!r} cannot replace task {holder.id!r} of type {holder.type!r}, which has the same "
-            "deduplication_key; give the two different keys, for example with the function's name in each"
+            "deduplication_key; give the two functions different keys, or cancel that task"
         )
-    if holder is None or _has_started(holder):
+    if holder is None or transitions.was_claimed(holder):
         return await _add(tx, _with_latest_start(call, call.created_at, max_delay), has_holder=bool(holder))
     await _check_independent(tx, holder)
     call = _with_latest_start(call, holder.created_at, max_delay)
     return tx.put(transitions.take_call(holder, call, tx.now)).id
-
-
-def _has_started(task: StoredTask) -> bool:
-    # An earlier release that shares the store may have dropped `started_at`.
-    return task.started_at is not None or task.attempts > 0
 
 
 def _with_latest_start(call: StoredTask, created_at: datetime, max_delay: timedelta | None) -> StoredTask:
@@ -75,13 +70,7 @@ async def _add(tx: Transaction, call: StoredTask, *, has_holder: bool) -> str:
     if has_holder:
         # Behind all of them, because the last may be cancelled while the one before it still runs.
         ids = [holder.id for holder in await tx.key_holders(str(call.deduplication_key))]
-        # Without that capability, the equal keys alone say that these edges only order the tasks.
-        task = (
-            transitions.behind(task, ids)
-            if tx.storage.keeps_children
-            else changed(task, depends_on=tuple(ids))
-        )
-        task = changed(task, status=TaskStatus.WAITING)
+        task = changed(as_successor(tx, task, ids), status=TaskStatus.WAITING)
     return tx.put(task, TaskEnqueued).id
 
 

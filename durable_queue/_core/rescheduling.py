@@ -3,52 +3,73 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 
+from durable_queue._core.scheduling import GROUP, add_extra_run
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
 from durable_queue._ordering import can_expire
 from durable_queue._times import utc_time
-from durable_queue.clock import EPOCH
+from durable_queue.clock import EPOCH, later
 from durable_queue.errors import TaskStateError
-from durable_queue.tasks import StoredTask, TaskStatus, has_time_of_user
+from durable_queue.tasks import StoredTask, TaskStatus, has_time_from_owner
 
 
-async def reschedule(tx: Transaction, task: StoredTask, at: datetime | None, priority: int | None) -> None:
+async def reschedule(
+    tx: Transaction,
+    task_id: str,
+    *,
+    delay: timedelta | None,
+    run_at: datetime | None,
+    priority: int | None,
+    extra_id: str,
+) -> str:
     """Change the earliest start of a task, its priority, or both. None leaves either as it is.
 
+    Returns:
+        The id of the task. For the next run of a schedule it is `extra_id`, which the extra run has got.
+
     Raises:
-        TaskStateError: the task has ended, or cannot take this time.
+        TaskNotFoundError: the id is not stored.
+        TaskStateError: the task has ended, or cannot take this change.
     """
-    if task.status is TaskStatus.COMPLETED:
-        raise TaskStateError(
-            f"task {task.id!r} has completed, so it cannot be rescheduled; retry is only for a failed or cancelled "
-            "task, so enqueue a new one"
-        )
+    task = await tx.require(task_id)
+    if task.schedule is not None:
+        if delay != timedelta(0) or priority is not None:
+            raise TaskStateError(
+                f"task {task.id!r} is the next run of a schedule, which takes only a delay of 0, for an extra run; "
+                "the program changes its times or its priority by calling schedule again"
+            )
+        return await add_extra_run(tx, task.schedule, task, extra_id)
     if task.status.is_terminal:
-        raise TaskStateError(
-            f"task {task.id!r} is {task.status.value}, so it cannot be rescheduled; retry it to run it again"
-        )
-    if at is not None:
-        _check_time(task, max(at, tx.now))
+        raise TaskStateError(_why_too_late(task))
+    # By the consumer's clock, so that no delay means "now" on every computer.
+    if (at := run_at if delay is None else later(tx.now, delay)) is not None:
+        _check_has_time(task)
         task = await _move(tx, task, at if at > tx.now else None)
     if priority is not None and priority != task.priority:
         await _set_priority(tx, task, priority)
+    return task.id
 
 
-def _check_time(task: StoredTask, at: datetime) -> None:
+def _why_too_late(task: StoredTask) -> str:
+    if task.status is TaskStatus.COMPLETED:
+        state, way_out = "has completed", "enqueue a new one to run it again"
+    else:
+        state, way_out = f"is {task.status.value}", "retry it to run it again"
+    if task.group == GROUP:
+        way_out = "it is a past run of a schedule, so look up the schedule's next run and reschedule that"
+    return f"task {task.id!r} {state}, so it cannot be rescheduled; {way_out}"
+
+
+def _check_has_time(task: StoredTask) -> None:
     if task.status is TaskStatus.RUNNING:
         state = "is running" if task.hand_off_reference is None else "is handed off"
     elif task.outlasts:
         state = "ends as soon as the tasks in its tree have ended"
     elif task.children is not None:
         state = "waits for its children"
-    elif can_expire(task) and task.expires_at is not None and task.expires_at <= at:
-        raise TaskStateError(
-            f"task {task.id!r} expires at {utc_time(task.expires_at)}, so it could not start at {utc_time(at)}; "
-            "give an earlier time, or cancel it and enqueue a new task"
-        )
     else:
         return
     raise TaskStateError(
@@ -56,9 +77,19 @@ def _check_time(task: StoredTask, at: datetime) -> None:
     )
 
 
+def _check_expiry(task: StoredTask, at: datetime) -> None:
+    if can_expire(task) and task.expires_at is not None and task.expires_at <= at:
+        raise TaskStateError(
+            f"task {task.id!r} expires at {utc_time(task.expires_at)}, so it could not start at {utc_time(at)}; "
+            "give an earlier time, or cancel it and enqueue a new task"
+        )
+
+
 async def _move(tx: Transaction, task: StoredTask, at: datetime | None) -> StoredTask:
     """Give a task and its inputs a later time, or with None make them due. Return the task's new record."""
     inputs = await _inputs_to_move(tx, task, at)
+    for one in task, *inputs:
+        _check_expiry(one, at or tx.now)
     for index, one in enumerate(inputs, 1):
         tx.put(changed(one, next_attempt_at=at, has_turn_time=at is not None, updated_at=tx.now))
         if index % CHECKPOINT_EVERY == 0:
@@ -74,21 +105,24 @@ async def _inputs_to_move(tx: Transaction, task: StoredTask, at: datetime | None
 
     def is_unstarted_input(one: StoredTask) -> bool:
         is_unstarted = one.status in (TaskStatus.PENDING, TaskStatus.WAITING) and one.children is None
-        is_input = one.is_owned or one.is_input or has_time_of_user(one, task)
+        is_input = one.is_owned or one.is_input or has_time_from_owner(one, task)
         return is_unstarted and is_input and not one.outlasts
 
     inputs = {one.id: one async for one in walk(tx, [task], is_unstarted_input)}
-    movable = [one for one in inputs.values() if one.next_attempt_at is None or has_time_of_user(one, task)]
+    movable = [
+        one for one in inputs.values() if one.next_attempt_at is None or has_time_from_owner(one, task)
+    ]
     new = at or EPOCH
     earlier = [one for one in movable if (one.next_attempt_at or EPOCH) > new]
-    later = [one for one in movable if (one.next_attempt_at or EPOCH) < new]
-    needed = await _needed_elsewhere(tx, task, inputs) if later else set()
-    return earlier + [one for one in later if one.id not in needed]
+    delayed = [one for one in movable if (one.next_attempt_at or EPOCH) < new]
+    needed = await _needed_elsewhere(tx, task, inputs) if delayed else set()
+    return earlier + [one for one in delayed if one.id not in needed]
 
 
 async def _needed_elsewhere(tx: Transaction, task: StoredTask, inputs: Mapping[str, StoredTask]) -> set[str]:
     """Return the ids of the inputs that must not be delayed, because more than this task waits for them."""
-    # Anybody may have asked for a task with a key. That would have ended its wait for the time of this task.
+    # Other callers can ask for an input with a key, and it then loses the time that it had from this task. So one
+    # that does not have this task's time may be needed by a caller, of whom there is no record.
     left = [
         id_
         for id_, one in inputs.items()
@@ -106,7 +140,12 @@ async def _needed_elsewhere(tx: Transaction, task: StoredTask, inputs: Mapping[s
 
 
 async def _set_priority(tx: Transaction, task: StoredTask, priority: int) -> None:
+    def put(one: StoredTask) -> None:
+        # For a running task, `updated_at` says since when it runs or is handed off.
+        updated_at = one.updated_at if one.status is TaskStatus.RUNNING else tx.now
+        tx.put(changed(one, priority=priority, updated_at=updated_at))
+
     async for one in walk(tx, [task]):
         if one.priority == task.priority and not one.status.is_terminal:
-            tx.put(changed(one, priority=priority, updated_at=tx.now))
-    tx.put(changed(task, priority=priority, updated_at=tx.now))
+            put(one)
+    put(task)

@@ -14,7 +14,7 @@ from durable_queue import events
 from durable_queue._boundary import StorageBoundary
 from durable_queue._core.reads import Reads
 from durable_queue._core.sequences import Sequences
-from durable_queue._core.transitions import changed
+from durable_queue._core.transitions import changed, was_claimed
 from durable_queue._ordering import is_expired, order_key
 from durable_queue.capabilities import Answer, CacheEntry, ForgetSteps, SaveEntry
 from durable_queue.changes import Change, Delete, KnownDependents, Preconditions, Save, TaskChange, Update
@@ -74,6 +74,7 @@ class Transaction:
         journal: every change in causal order; one record may change several times.
         by_dependency: for an id, the changed records that depend on it.
         used_runs: the planned runs that it starts or ends, until `scheduling.plan_next_runs` replaces them.
+        open_requests: the unanswered requests of the mailbox, once a call has looked for them; None before.
         requests: the requests that the transaction answers or advances, by id.
         entries: what the cache is to remember, by the id of the task that completes with it.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
@@ -94,6 +95,7 @@ class Transaction:
         "journal",
         "new",
         "now",
+        "open_requests",
         "records",
         "requests",
         "spawners",
@@ -115,6 +117,7 @@ class Transaction:
         self.new: set[str] = set()
         self.journal: list[Entry] = []
         self.used_runs: list[tuple[ScheduleRule, StoredTask]] = []
+        self.open_requests: list[Request] | None = None
         self.requests: dict[str, Request] = {}
         self.entries: dict[str, list[CacheEntry]] = {}
         self.forgotten: tuple[str, ...] = ()
@@ -347,7 +350,7 @@ class Transaction:
         stored = [] if first is None else [first]
         # The list grows meanwhile. Only a task that has begun, or whose inputs may have, can have a successor.
         for task in stored:
-            if task.attempts or task.started_at or task.children is not None or task.takes_outputs:
+            if was_claimed(task) or task.children is not None or task.takes_outputs:
                 waiting = await self.storage.get_waiting_dependents_of([task.id])
                 stored += [one for one in waiting if one.deduplication_key == key]
         if first is not None and is_expired(first, self.now):

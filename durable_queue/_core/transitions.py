@@ -29,7 +29,7 @@ CANCELLED = TaskStatus.CANCELLED
 NO_IDS: frozenset[str] = frozenset()
 """Shared, because each empty set is one more object for the garbage collector to visit in a large transaction."""
 
-_OF_A_CALL = (
+_REPLACED_FIELDS = (
     "payload_text",
     "payload_facts",
     "payload_version",
@@ -199,9 +199,15 @@ def bring_forward(task: StoredTask, now: datetime, retry_policy: RetryPolicy | N
     return changed(task, next_attempt_at=due, updated_at=now, retry_policy=retry_policy or task.retry_policy)
 
 
+def was_claimed(task: StoredTask) -> bool:
+    """Whether a task has ever begun an attempt, even one that did not count."""
+    # A storage, or an earlier release that shares it, may drop `started_at`.
+    return task.started_at is not None or task.attempts > 0
+
+
 def take_call(task: StoredTask, call: StoredTask, now: datetime) -> StoredTask:
     """Give a task that has not started the arguments and options of a newer call; its status does not change."""
-    taken = {name: getattr(call, name) for name in _OF_A_CALL}
+    taken = {name: getattr(call, name) for name in _REPLACED_FIELDS}
     # It was parked for its old arguments. The next claim parks it again if the new ones are no better.
     return changed(_unparked(task), **taken, has_turn_time=False, updated_at=now)
 
@@ -288,8 +294,7 @@ def reopen(
 
     A task that has never started keeps an earliest start that is still to come.
     """
-    is_unstarted = not task.attempts and task.started_at is None
-    keeps_time = is_unstarted and (task.next_attempt_at or now) > now
+    keeps_time = not was_claimed(task) and (task.next_attempt_at or now) > now
     return _move(
         "reopen",
         task,

@@ -6,7 +6,7 @@ says whether the queue is started, `lock` whether it has the consumer lock, and 
 This module adds the upper layer, which acts on that state:
 
 - `worker` decides which outcomes and claims to write, and `writer` writes them together with the public calls.
-- `dispatcher`, `replacer`, `queries`, `waits` and `hand_offs` serve the methods of `DurableQueue`.
+- `dispatcher`, `queries`, `waits` and `hand_offs` serve the methods of `DurableQueue`.
 - `lifecycle` starts and stops the queue.
 
 No part assigns to an attribute of another. The lower layer reaches the upper one only through three abstract
@@ -26,7 +26,6 @@ from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.calls.handoffs import HandOffs
 from durable_queue._engine.calls.operation_base import Target
 from durable_queue._engine.calls.queries import Queries
-from durable_queue._engine.calls.replacing import Replacer
 from durable_queue._engine.calls.tree_counts import TreeCounts
 from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.exits import prepare_exit
@@ -58,7 +57,6 @@ class Engine(Parts):
         self.waits = Waits(self, writer, worker)
         self.target = Target(self, writer, self.queries, self.hand_offs, self.waits)
         self.dispatcher = Dispatcher(self, writer, self.target)
-        self.replacer = Replacer(self.drafter, self.dispatcher, self.begin_call)
         self._host = EngineHost(self, self.hand_offs)
 
         self.lifecycle = Lifecycle(self, writer, worker, self.dispatcher, self.waits)

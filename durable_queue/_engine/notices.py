@@ -230,14 +230,14 @@ def key_has_other_function(holder_type: str) -> Notice:
     return Notice(
         "deduplicated",
         f"a call of {{}} is dropped, because a task of {holder_type!r} has the same deduplication_key; "
-        "give the two different keys, or pass replace=False if the drop is meant",
+        "give the two different keys, or pass replace=False to enqueue if the drop is meant",
     )
 
 
 KEY_HAS_OTHER_ARGUMENTS = Notice(
     "deduplicated",
     "a call of {} is dropped, although the task that has its deduplication_key has other arguments; "
-    "pass replace=True so that the latest call wins, or replace=False if the drop is meant",
+    "pass replace=True to enqueue so that the latest call wins, or replace=False if the drop is meant",
 )
 
 KEY_IS_CANCELLED = Notice(

@@ -9,10 +9,9 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from durable_queue._engine.calls.operations import Reschedule
 from durable_queue._operator.states import state_of
 from durable_queue.errors import TaskStateError
-from durable_queue.preview import try_rule
+from durable_queue.preview import reschedule_in
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -22,7 +21,7 @@ async def try_reschedule(
 ) -> list[StoredTask]:
     """Return the records that `reschedule` would store, or raise its refusal. The task or its extra run is first."""
     preview = queue.preview()
-    moved = await try_rule(preview, Reschedule(task_id, delay=delay, priority=priority).decide)
+    moved = await reschedule_in(preview, task_id, delay, priority)
     return sorted(filter(None, preview.changes.values()), key=lambda task: task.id != moved)
 
 

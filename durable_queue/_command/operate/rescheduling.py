@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 
 import attrs
 
@@ -16,7 +16,6 @@ from durable_queue import (
     StoredTask,
     TaskNotFoundError,
     TaskStateError,
-    TaskStatus,
 )
 from durable_queue._command.operate.changing import MAX_ROWS, change_json, refusal_of
 from durable_queue._command.operate.output import Output, Row, StateCell, name_of
@@ -34,20 +33,12 @@ async def reschedule(store: Store, options: Namespace, out: Output) -> int:
         raise CommandError(
             "reschedule needs --delay, --priority or both; with --delay 0 the task is due at once"
         )
-    task = await store.find(options.task)
-    if task.status is TaskStatus.COMPLETED:
-        raise CommandError(f"{name_of(task)} has completed, so there is nothing to reschedule")
-    if task.schedule is not None and (options.delay != timedelta(0) or options.priority is not None):
-        raise CommandError(
-            f"{name_of(task)} is the next run of a schedule, and only the program can change its time or priority. "
-            "To add an extra run now:",
-            await store.command_on("reschedule", [task.id], "--delay", "0"),
-        )
+    task = await _find(store, options.task)
     try:
         changed = await try_reschedule(store.queue, task.id, options.delay, options.priority)
         before = await store.records.get_many([one.id for one in changed])
         if changed and not options.dry_run:
-            changed = await _make(store, options, task, changed)
+            changed = await _store_change(store, options, task, changed)
     except TaskStateError as error:
         raise await refusal_of(store, task.id, error) from None
     if task.schedule is not None:
@@ -63,7 +54,18 @@ async def reschedule(store: Store, options: Namespace, out: Output) -> int:
     return 0
 
 
-async def _make(
+async def _find(store: Store, text: str) -> StoredTask:
+    """Return the task that a text means, or else the next run of the schedule with that name."""
+    try:
+        return await store.find(text)
+    except CommandError:
+        ids = [one.task_id for one in await store.queue.schedules() if one.name == text]
+        if not ids:
+            raise
+    return await store.find(ids[0])
+
+
+async def _store_change(
     store: Store, options: Namespace, task: StoredTask, planned: Sequence[StoredTask]
 ) -> list[StoredTask]:
     """Make the change, and return the planned records with the id and the times that were stored."""

@@ -5,15 +5,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
-from durable_queue._engine.calls.open_requests import AfterOpenRequests
 from durable_queue._engine.calls.operation_base import Operation, Query, Target
 from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
@@ -52,8 +51,7 @@ class Dispatcher:
         self._target = target
         self._local = Caller(writer)
         self.with_contents = _CallerWithContents(writer, parts)
-        self._jobs: dict[str, asyncio.Task[Exception | None]] = {}
-        self._last_look: tuple[int, list[str]] = -1, []
+        self._jobs: dict[str, asyncio.Task[None]] = {}
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
         self._has_untaken = self._is_closed = False
@@ -91,7 +89,9 @@ class Dispatcher:
         self, operation: Operation[T], caller: Caller, request_id: str | None = None
     ) -> Awaitable[T | Operation[T]]:
         if operation.follows_requests and self._storage.consumer_mailbox is not None:
-            caller = AfterOpenRequests(caller, self, request_id)
+            from durable_queue._engine.calls.open_requests import AfterOpenRequests
+
+            caller = AfterOpenRequests(caller, self._target, self._take_within_transaction, request_id)
         return operation.run(self._target, caller)
 
     async def close(self) -> None:
@@ -205,32 +205,14 @@ class Dispatcher:
             if self._jobs:
                 await asyncio.wait(self._jobs.values(), timeout=durable_queue.mailbox.QUERY_TIMEOUT / 2)
 
-    async def open_ids(self) -> Sequence[str]:
-        """Begin to carry out the open requests, and return the ids of the short ones in the order of posting.
-
-        Call it within a transaction. All calls of that transaction were made before it began, so they share one look.
-        """
-        if self._last_look[0] != (transaction := self._writer.transactions):
-            begun = self._begin(await self._mailbox.take())
-            ids = [id_ for id_, kind in begun.items() if not (kind.is_long or issubclass(kind, Query))]
-            self._last_look = transaction, ids
-        return self._last_look[1]
-
-    async def work_on(self, ids: Collection[str], seconds: float) -> None:
-        """Wait at most so long for some taken requests. Raise the storage's error if they cannot be answered."""
-        jobs = [self._spawn(id_, partial(self._carry_out, id_)) for id_ in ids]
-        for job in (await asyncio.wait(jobs, timeout=seconds))[0]:
-            if not job.cancelled() and (failure := job.result()) is not None:
-                raise failure
-
     def stop(self) -> None:
         """Leave the unanswered requests to the next holder of the lock."""
         jobs, self._jobs = self._jobs, {}
         for job in jobs.values():
             job.cancel()
 
-    def _spawn(self, key: str, work: Callable[[], Awaitable[None]]) -> asyncio.Task[Exception | None]:
-        """Run work in the background, unless that with the same key is under way. The job returns its failure."""
+    def _spawn(self, key: str, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work in the background, unless that with the same key is under way."""
         jobs, loop = self._jobs, asyncio.get_running_loop()
         if key not in jobs or jobs[key].done():
             job = jobs[key] = asyncio.Task(
@@ -240,9 +222,8 @@ class Dispatcher:
                 context=self._writer.context.copy(),
             )
             job.add_done_callback(lambda _: jobs.get(key) is job and jobs.pop(key))
-        return jobs[key]
 
-    async def _retry(self, work: Callable[[], Awaitable[None]]) -> Exception | None:
+    async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await self._parts.faults.retry(
                 "request", work, while_=lambda: self._status.is_started, is_write=True
@@ -250,8 +231,6 @@ class Dispatcher:
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             # The lock was temporary or is lost; the callers that wait try for it again.
             self._failure = error
-            return error
-        return None
 
     async def _take(self) -> None:
         while True:
@@ -260,15 +239,17 @@ class Dispatcher:
             if not self._has_untaken:
                 return
 
-    def _begin(self, taken: Sequence[Request]) -> dict[str, type[Operation[Any]]]:
-        """Begin to carry out some requests, and return their kinds by id."""
+    async def _take_within_transaction(self) -> list[Request]:
+        # Each gets a job too, because that transaction may fail, and does not carry out every kind of request.
+        self._begin(taken := await self._mailbox.take())
+        return taken
+
+    def _begin(self, taken: list[Request]) -> None:
         from durable_queue._engine.calls.operations import OPERATIONS
 
-        kinds = {request.id: OPERATIONS.get(request.verb, Operation) for request in taken}
-        for request_id, kind in kinds.items():
-            if self._status.is_started or not issubclass(kind, Query):
-                self._spawn(request_id, partial(self._carry_out, request_id))
-        return kinds
+        for request in taken:
+            if self._status.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
+                self._spawn(request.id, partial(self._carry_out, request.id))
 
     async def _carry_out(self, request_id: str) -> None:
         from durable_queue._engine.calls.bodies import Bodies

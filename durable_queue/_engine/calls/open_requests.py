@@ -1,83 +1,115 @@
-"""Lets the open requests go before an operation that they could otherwise undo (S2.18).
+"""Carries out the open requests before an operation that they could otherwise undo (S2.18).
 
 A process may die after it has posted a request. The request stays in the mailbox, and the next holder of the consumer
 lock carries it out. If a newer replacing call had been stored in between, the old request would bring back the old
-arguments, or cancel the new ones. So the transaction of a replacing call looks into the mailbox first. If it finds an
-earlier request, the call waits until that is answered, and then begins again. It gives up only if no such
-request is answered for `REQUEST_TIMEOUT`.
+arguments, or cancel the new ones.
+
+So the transaction of a replacing call first carries out the earlier requests, and stores their answers. The call does
+not wait for them outside its transaction, because later calls of the same program could then overtake it.
 """
 
 from __future__ import annotations
 
-import asyncio
-import math
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import takewhile
-from typing import Protocol, TypeVar
+from typing import TypeVar
 
-import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.calls.bodies import Bodies
+from durable_queue._engine.calls.operation_base import Operation, Query, Target
+from durable_queue._engine.calls.operations import OPERATIONS
+from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.writer import Caller
-from durable_queue.errors import QueueStateError
+from durable_queue.errors import EncryptionError
+from durable_queue.mailbox import Request
 
 T = TypeVar("T")
 
 
-class OpenRequests(Protocol):
-    """The requests that the holder of the consumer lock has not answered yet."""
-
-    async def open_ids(self) -> Sequence[str]:
-        """Return their ids in the order of posting, without the long ones. Call it within a transaction."""
-
-    async def work_on(self, ids: Collection[str], seconds: float) -> None:
-        """Carry out some of them, and wait for that at most so long."""
-
-
-class _NotYetError(Exception):
-    """An earlier request is still open."""
-
-
 class AfterOpenRequests(Caller):
-    """A caller whose transaction comes after those of the requests that were posted before it.
+    """A caller whose transaction begins with the requests that were posted before its call.
 
     Args:
         caller: makes the transaction.
-        requests: those of the store.
+        target: the queue that holds the consumer lock for it.
+        take: returns the open requests in the order of posting.
         request_id: the caller's own request; None for a call in this process.
     """
 
-    def __init__(self, caller: Caller, requests: OpenRequests, request_id: str | None) -> None:
-        self._caller, self._requests, self._request_id = caller, requests, request_id
+    def __init__(
+        self,
+        caller: Caller,
+        target: Target,
+        take: Callable[[], Awaitable[list[Request]]],
+        request_id: str | None,
+    ) -> None:
+        super().__init__(target.writer)
+        self._caller, self._target, self._take, self._request_id = caller, target, take, request_id
 
     async def change(
         self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
     ) -> T:
-        now = asyncio.get_running_loop().time
-        earlier: set[str] | None = None
-        deadline = math.inf
+        after_write: list[Callable[[], object]] = []
 
-        async def decide_in_turn(tx: Transaction) -> T:
-            nonlocal earlier, deadline
-            ids = await self._requests.open_ids()
-            # Later looks add nothing, so that a stream of newer requests cannot keep the call waiting.
-            left = (
-                set(takewhile(lambda id_: id_ != self._request_id, ids))
-                if earlier is None
-                else earlier & {*ids}
-            )
-            if left != earlier:
-                earlier, deadline = left, now() + durable_queue.mailbox.REQUEST_TIMEOUT
-            if left - tx.requests.keys():
-                raise _NotYetError
+        async def decide_last(tx: Transaction) -> T:
+            # After a failed write, the transaction is decided again.
+            after_write.clear()
+            if tx.open_requests is None:
+                # All calls of a transaction were made before it began, so one look serves them all.
+                tx.open_requests = await self._take()
+            for request in takewhile(lambda one: one.id != self._request_id, tx.open_requests):
+                if request.id not in tx.requests and _fits_one_transaction(request):
+                    await _carry_out(request, _Within(self._target, tx, after_write))
             return await decide(tx)
 
-        while True:
-            with suppress(_NotYetError):
-                return await self._caller.change(decide_in_turn, on_written)
-            if now() >= deadline:
-                raise QueueStateError(
-                    "a request of another program has to go before this call and could not be carried out, so nothing "
-                    "was changed; check that the storage can be written, and that both programs have the same keys"
-                )
-            await self._requests.work_on(earlier or (), deadline - now())
+        def written(answer: T) -> None:
+            for callback in after_write:
+                callback()
+            if on_written is not None:
+                on_written(answer)
+
+        return await self._caller.change(decide_last, written)
+
+
+class _Within(Caller):
+    """A caller that adds its changes to a transaction that is under way, and its callback to `after_write`."""
+
+    def __init__(self, target: Target, tx: Transaction, after_write: list[Callable[[], object]]) -> None:
+        super().__init__(target.writer)
+        self.target, self.tx, self._after_write = target, tx, after_write
+
+    async def change(
+        self, decide: Callable[[Transaction], Awaitable[T]], on_written: Callable[[T], object] | None = None
+    ) -> T:
+        answer = await decide(self.tx)
+        if self.tx.used_runs:
+            await self.target.parts.housekeeping.plan_next_runs(self.tx)
+        if on_written is not None:
+            self._after_write.append(partial(on_written, answer))
+        return answer
+
+
+def _fits_one_transaction(request: Request) -> bool:
+    kind = OPERATIONS.get(request.verb, Operation)
+    return not (kind.may_take_long or issubclass(kind, Query))
+
+
+async def _carry_out(request: Request, caller: _Within) -> None:
+    """Put the changes of a request into the transaction, together with its answer or its error."""
+    tx, parts = caller.tx, caller.target.parts
+    bodies, mark = Bodies.for_consumer(request, parts.encrypting), len(tx.journal)
+    if bodies.lacks_key and not parts.status.is_started:
+        # Its caller, or the next consumer, has the key.
+        raise EncryptionError(
+            f"an earlier request to {request.verb} has to go first, and this program lacks its key, so nothing was "
+            "changed; give both programs the same keys"
+        )
+    try:
+        answer = await bodies.operation_in(request).run(caller.target, caller)
+    except Exception as error:
+        if is_locked(error):
+            raise
+        tx.undo(mark)
+        answer = error
+    tx.requests[request.id] = bodies.answered(request, answer)

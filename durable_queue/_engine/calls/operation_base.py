@@ -36,14 +36,14 @@ class Operation(Generic[T]):
         answer_type: `T`, by which the answer to a request is decoded.
         has_contents: whether its arguments or its answer hold what a queue with keys encrypts.
         follows_requests: whether the open requests go first, because they could undo it.
-        is_long: whether it may take many transactions or wait for a handler. No other operation waits for it then.
+        may_take_long: whether it may take many transactions or wait for a handler, and so cannot go first in that way.
     """
 
     name: ClassVar[str]
     answer_type: ClassVar[Any]
     has_contents: ClassVar[bool] = False
     follows_requests: ClassVar[bool] = False
-    is_long: ClassVar[bool] = False
+    may_take_long: ClassVar[bool] = False
 
     async def run(self, target: Target, caller: Caller) -> T | Operation[T]:
         """Make at most one transaction, and return the answer or what remains to be done."""

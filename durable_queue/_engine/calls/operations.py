@@ -35,8 +35,7 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
-from durable_queue.clock import later
-from durable_queue.errors import DecryptionError, TaskNotFoundError, TaskStateError
+from durable_queue.errors import DecryptionError, TaskNotFoundError
 from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.letters import DeadReason, ReplayResult
@@ -129,7 +128,7 @@ class Retry(Operation[str]):
 @attrs.define(repr=False, eq=False)
 class RetryGroup(Operation[int]):
     name, answer_type = "retry_group", int
-    is_long = True
+    may_take_long = True
 
     group: str
     since: datetime | None
@@ -151,7 +150,7 @@ class RetryGroup(Operation[int]):
 @attrs.define(repr=False, eq=False)
 class Replay(Operation[ReplayResult]):
     name, answer_type = "replay", ReplayResult
-    is_long = True
+    may_take_long = True
 
     reason: DeadReason
     dependents: bool
@@ -206,18 +205,14 @@ class Reschedule(Operation[str]):
     priority: int | None = None
 
     async def decide(self, tx: Transaction) -> str:
-        task = await tx.require(self.task_id)
-        if task.schedule is None:
-            # By the consumer's clock, so that no delay means "now" on every computer.
-            at = self.run_at if self.delay is None else later(tx.now, self.delay)
-            await rescheduling.reschedule(tx, task, at, self.priority)
-            return task.id
-        if self.delay != timedelta(0) or self.priority is not None:
-            raise TaskStateError(
-                f"task {task.id!r} is the next run of a schedule, which takes only a delay of 0, for an extra run; "
-                "call schedule again to change its times or its priority"
-            )
-        return await scheduling.add_extra_run(tx, task.schedule, task, urandom(16).hex())
+        return await rescheduling.reschedule(
+            tx,
+            self.task_id,
+            delay=self.delay,
+            run_at=self.run_at,
+            priority=self.priority,
+            extra_id=urandom(16).hex(),
+        )
 
     def written(self, parts: Parts) -> None:
         parts.timers.forget_next_due()
@@ -236,7 +231,7 @@ class DeleteTask(Operation[None]):
 @attrs.define(repr=False, eq=False)
 class Purge(Operation[int]):
     name, answer_type = "purge", int
-    is_long = True
+    may_take_long = True
 
     statuses: list[TaskStatus]
     not_after: datetime | None
@@ -297,7 +292,7 @@ class Unschedule(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class CompleteHandOff(Operation[bool]):
     name, answer_type = "complete_hand_off", bool
-    is_long = True
+    may_take_long = True
     has_contents = True
 
     task_id: str
@@ -324,7 +319,7 @@ class CompleteHandOff(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class FailHandOff(Operation[bool]):
     name, answer_type = "fail_hand_off", bool
-    is_long = True
+    may_take_long = True
     has_contents = True
 
     task_id: str
@@ -359,7 +354,7 @@ class FailHandOff(Operation[bool]):
 @attrs.define(repr=False, eq=False)
 class Compact(Operation[int]):
     name, answer_type = "compact", int
-    is_long = True
+    may_take_long = True
 
     async def decide(self, tx: Transaction) -> int:
         assert tx.storage.consumer_mailbox is not None
@@ -369,7 +364,7 @@ class Compact(Operation[int]):
 @attrs.define(repr=False, eq=False)
 class Reencrypt(Operation[int]):
     name, answer_type = "reencrypt", int
-    is_long = True
+    may_take_long = True
     # So that a holder of the lock who has no key leaves it to another.
     has_contents = True
 

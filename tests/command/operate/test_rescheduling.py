@@ -112,14 +112,14 @@ def test_a_schedule_gets_only_an_extra_run(cli, service):
     service.register(Mail, lambda mail, context: None)
     service.schedule("nightly", Mail(), every=86400)
     [planned] = service.schedules()
-    line = f"reschedule q.db {planned.task_id}"
+    line = "reschedule q.db nightly"
     for options in ("--delay 1m", "--priority 1", "--delay 0 --priority 1"):
         refused = cli(f"{line} {options}")
-        assert (refused.status, refused.err.endswith(f"{line} --delay 0\n")) == (2, True)
+        assert (refused.status, "takes only a delay of 0" in refused.err) == (2, True)
     assert cli(f"{line} --delay 0 -n").lines == ["would add an extra run of nightly; its planned times stay"]
     assert cli(f"{line} --delay 0 -n --json").objects[0]["id"] is None
 
-    [extra] = cli(f"{line} --delay 0 --json").objects
+    [extra] = cli(f"reschedule q.db {planned.task_id} --delay 0 --json").objects
     assert {one.id for one in service.get_tasks()} == {planned.task_id, extra["id"]}
     assert service.schedules() == [planned]
 

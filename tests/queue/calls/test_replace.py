@@ -15,6 +15,7 @@ from durable_queue import (
     TaskGraph,
     TaskId,
     TaskStateError,
+    TaskStatus,
     task,
 )
 from durable_queue.storage import ForwardingStorage, Save, Update
@@ -27,6 +28,7 @@ from tests.queue.common import (
     assert_task,
     atomic_only,
     memory_only,
+    record_of,
     run_all,
     statuses,
     task_in,
@@ -208,6 +210,19 @@ async def test_a_task_that_was_parked_for_its_old_arguments_runs_with_the_new(ma
 
 
 @memory_only
+async def test_a_task_takes_the_facts_of_the_call_too(make_queue, queue):
+    """The input had its time from the task that takes its output, and its function may run twice."""
+    keyed = double.bind(1).options(deduplication_key="k")
+    await queue.enqueue(double.bind(keyed.output), delay=HOUR)
+    careful = make_queue()
+    careful.register(double, rerun_interrupted=False)
+
+    task = await queue.get_task(await careful.enqueue(keyed, replace=True, delay=MINUTE))
+
+    assert (task.is_input, task.has_turn_time, task.runs_once) == (True, False, True)
+
+
+@memory_only
 async def test_the_key_may_come_from_the_call_and_the_id_knows_the_result(queue):
     await queue.enqueue(double.bind(1), deduplication_key="k")
 
@@ -319,6 +334,14 @@ async def test_a_task_that_was_put_back_keeps_its_arguments(make_queue, network,
     assert (await queue.get_task(first)).payload == {"n": 1}
     assert (await queue.get_task(first)).attempts == 0
     assert_task(await queue.get_task(second), "waiting", payload={"n": 2}, depends_on=(first,))
+
+
+@memory_only
+async def test_a_task_whose_start_an_earlier_release_has_dropped_keeps_its_arguments(storage, queue):
+    """S2.17."""
+    await storage.save(record_of("old", TaskStatus.RETRY_SCHEDULED, 1, attempts=1, deduplication_key="note"))
+
+    assert (await queue.get_task(await save(queue, 2))).depends_on == ("old",)
 
 
 @atomic_only
@@ -455,7 +478,7 @@ async def test_a_storage_need_not_keep_why_a_task_waits(make_queue, script, lack
         (Work(), {"replace": "yes"}, TypeError, "replace must be True or False"),
         (Work(), {"max_delay": -1}, ValueError, "max_delay must be between"),
         (Work(), {"max_delay": "1m"}, TypeError, "max_delay must be"),
-        (Work(), {"depends_on": ["1"]}, ValueError, "cannot have depends_on; .*task function"),
+        (Work(), {"depends_on": ["1"]}, ValueError, "cannot have depends_on; .*options\\(depends_on"),
         (double.bind(double.bind(1).output), {}, ValueError, "cannot take the outputs.*task function"),
         (double.bind(1), {}, TaskStateError, "task '1' of type 'work'.*different keys"),
     ],

@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from durable_queue import QueueInUseError, QueueStateError, StorageError, TaskStateError, task
+from durable_queue import QueueInUseError, StorageError, TaskStateError, task
 from durable_queue.mailbox import Request
 from durable_queue_sqlite import SqliteEnqueuer
-from tests.queue.common import HOUR, SECOND, assert_task, memory_only, sqlite_only, with_mailbox
+from tests.queue.common import HOUR, SECOND, assert_task, memory_only, with_mailbox
 from tests.queue.handlers import succeed
 from tests.queue.two_programs import POLL
 from tests.settling import settle
@@ -132,7 +132,7 @@ async def test_a_request_that_cannot_be_read_holds_nothing_up(storage, caller):
 @with_mailbox
 @pytest.mark.parametrize("turns_between", [0, 1, 5])
 async def test_calls_that_are_not_awaited_take_effect_in_their_order(storage, caller, turns_between):
-    """S2.18: the first has to wait for a request, and the later ones must not overtake it."""
+    """S2.18."""
     await leave_replace(storage, 0)
     calls = []
     for n in range(1, 13):
@@ -161,7 +161,7 @@ async def test_a_handler_does_not_wait_for_a_request_that_waits_for_the_handler(
 
 
 @with_mailbox
-async def test_a_call_raises_the_error_that_keeps_an_earlier_request_open(storage, flaky, make_queue):
+async def test_a_call_whose_write_fails_stores_no_earlier_request(storage, flaky, make_queue):
     """S2.18."""
     queue = make_queue(work=succeed, storage=flaky)
     await leave_replace(storage, 1)
@@ -172,22 +172,6 @@ async def test_a_call_raises_the_error_that_keeps_an_earlier_request_open(storag
 
     await settle()
     assert await queue.get_tasks() == []
-
-
-@with_mailbox
-async def test_a_consumer_gives_up_on_an_earlier_request_that_stays_open(
-    storage, flaky, make_queue, monkeypatch
-):
-    """S2.18."""
-    monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 0.05)
-    queue = make_queue(work=succeed, storage=flaky)
-    await queue.start()
-    await queue.drain()
-    flaky.fail("apply", error=StorageError("no room", kind="full"), times=1000)
-    await leave_replace(storage, 1)
-
-    with pytest.raises(QueueStateError, match="nothing was changed"):
-        await save(queue, 2)
 
 
 async def test_a_request_does_not_overtake_one_that_waits_for_another_try(programs):
@@ -214,27 +198,76 @@ async def test_a_request_does_not_overtake_one_that_waits_for_another_try(progra
     assert (await other.get_task(task_id)).payload == {"n": 2}
 
 
-@sqlite_only
-async def test_a_call_waits_for_as_long_as_earlier_requests_are_answered(storage, queue, monkeypatch):
-    """S2.18: each of them takes more than half of the time after which the call would give up."""
-    left = [await leave_replace(storage, n) for n in range(6)]
-    loop, mailbox, answered = asyncio.get_running_loop(), storage.consumer_mailbox, []
-    turns = {request_id: asyncio.Event() for request_id in left}
+@with_mailbox
+async def test_an_earlier_request_has_its_usual_effect_and_answer(storage, make_queue, handler):
+    """S2.18: the handler is told of its cancel, the schedule goes on, and a refusal undoes nothing else."""
+    queue = make_queue(work=succeed, other=handler)
+    run = (await queue.schedule("hourly", Work(), every=HOUR)).task_id
+    running = await queue.enqueue(Other())
+    await queue.start()
+    await handler.began.wait()
+    await queue.pause()
+    arguments = [{"task_id": task_id, "force": True} for task_id in (running, run, "unknown")]
+    left = [await leave_request(storage, "cancel", **one) for one in arguments]
 
-    async def get_in_turn(request_id, get=mailbox.get):
-        await turns[request_id].wait()
-        request = await get(request_id)
-        if request.is_answered and request_id not in answered:
-            answered.append(request_id)
-            turns[left[len(answered) % len(left)]].set()
-        return request
+    await save(queue, 1)
 
-    turns[left[0]].set()
-    monkeypatch.setattr(mailbox, "get", get_in_turn)
-    monkeypatch.setattr(loop, "time", lambda real=loop.time: real() + 30 * len(answered))
-    monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 50)
+    answers = [json.loads((await storage.consumer_mailbox.get(one)).body) for one in left]
+    assert (answers[:2], "TaskNotFoundError" in str(answers[2])) == ([{"value": True}] * 2, True)
+    assert_task(await queue.wait(running), "cancelled")
+    assert [one.task_id != run for one in await queue.schedules()] == [True]
 
-    assert (await queue.get_task(await save(queue, 9))).payload == {"n": 9}
+
+@with_mailbox
+async def test_a_refused_call_leaves_the_earlier_requests_to_be_carried_out(storage, queue):
+    """S2.18."""
+    await queue.start()
+    await leave_replace(storage, 1)
+
+    with pytest.raises(TaskStateError, match="'left 1'"):
+        await queue.enqueue(Other(), deduplication_key="note", replace=True)
+
+    await eventually(lambda: queue.get_task("left 1"))
+
+
+@with_mailbox
+async def test_a_purge_that_was_left_is_not_cut_short(storage, queue):
+    """S2.18: it takes several transactions, so the call only sets it going."""
+    await queue.start()
+    await queue.wait(await queue.enqueue(Work()))
+    await queue.cancel(await queue.enqueue(Work(), delay=HOUR))
+    await leave_request(storage, "purge", statuses=["completed", "cancelled"], not_after=None)
+
+    task_id = await save(queue, 1)
+
+    await eventually(queue.get_tasks, lambda tasks: [one.id for one in tasks] == [task_id])
+
+
+@with_mailbox
+@pytest.mark.parametrize("is_started", [False, True])
+async def test_calls_that_were_begun_before_a_close_are_stored(storage, make_queue, queue, is_started):
+    """S2.18: as when the user closes a window right after the last keys."""
+    if is_started:
+        await queue.start()
+    await leave_replace(storage, 0)
+    calls = [asyncio.create_task(save(queue, n)) for n in range(1, 21)]
+    await asyncio.sleep(0)
+
+    await queue.close()
+
+    [task_id] = set(await asyncio.gather(*calls))
+    assert (await make_queue().get_task(task_id)).payload == {"n": 20}
+
+
+@with_mailbox
+async def test_a_cancel_does_not_overtake_the_calls_before_it(queue):
+    """S2.18."""
+    await queue.start()
+
+    *_, count = await asyncio.gather(*(save(queue, n, group="g") for n in range(3)), queue.cancel_group("g"))
+
+    [task] = await queue.get_tasks()
+    assert (count, task.status.value, task.payload) == (1, "cancelled", {"n": 2})
 
 
 @memory_only

@@ -19,6 +19,7 @@ from tests.queue.common import (
     next_times,
     recorded,
     run_all,
+    started,
     task_in,
     tries,
 )
@@ -204,6 +205,13 @@ async def test_the_arguments_are_checked_as_those_of_enqueue(make_queue, options
 
 
 @memory_only
+async def test_a_retry_of_a_delayed_task_names_reschedule(make_queue):
+    queue = make_queue(work=succeed)
+
+    with pytest.raises(TaskStateError, match="to start it sooner, reschedule it"):
+        await queue.retry(await queue.enqueue(Work(), delay=HOUR))
+
+
 async def test_a_call_needs_a_change_and_a_whole_id(make_queue):
     queue = make_queue(work=succeed)
     task_id = await queue.enqueue(Work())
@@ -281,6 +289,17 @@ async def test_the_end_of_an_attempt_keeps_the_new_priority(queue, handler, end)
         assert_task(await queue.get_task(task_id), "retryScheduled", priority=8)
 
 
+async def test_a_new_priority_does_not_hide_how_long_a_task_has_run(queue, clock, handler):
+    """S6.13."""
+    task_id, began = await started(queue, handler), clock.now()
+    clock.advance(HOUR)
+
+    await queue.reschedule(task_id, priority=1)
+
+    assert (await queue.explain(task_id)).reasons[0].since == began
+    handler.released.set()
+
+
 async def test_a_recovery_keeps_the_new_priority(make_queue, storage):
     """S6.13."""
     queue = make_queue(work=succeed)
@@ -314,6 +333,17 @@ async def test_extra_runs_have_their_own_keys_and_leave_the_plan(queue, clock, n
     assert notes.ran == [(1, 1), (1, 1), (1, 1), (2, 1)]
     assert len(set(notes.keys)) == 4
     assert (await next_times(queue), caplog.messages) == ({"a@b": 3}, [])
+
+
+async def test_a_past_run_leads_to_the_next_one(queue, clock, notes):
+    """S6.14."""
+    queue.register(Work, notes)
+    first = await queue.schedule("inbox", Work(), every=HOUR)
+    await queue.start()
+    await advance(queue, clock, HOUR)
+
+    with pytest.raises(TaskStateError, match="look up the schedule's next run"):
+        await queue.reschedule(first.task_id, delay=0)
 
 
 async def test_an_extra_run_starts_at_once_with_the_call_of_the_next_run(queue, clock, notes):
@@ -367,7 +397,7 @@ async def test_a_next_run_takes_nothing_else(make_queue, options):
     planned = await queue.schedule("hourly", Work(), every=HOUR)
     before = await queue.get_tasks()
 
-    with pytest.raises(TaskStateError, match=r"only a delay of 0.*call schedule again"):
+    with pytest.raises(TaskStateError, match=r"only a delay of 0.*calling schedule again"):
         await queue.reschedule(planned.task_id, **options)
 
     assert await queue.get_tasks() == before

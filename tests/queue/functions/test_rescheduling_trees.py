@@ -45,6 +45,17 @@ async def test_the_inputs_move_with_their_task(queue, clock, before, after):
     assert (await queue.get_task(root)).result == 1
 
 
+async def test_a_time_at_which_an_input_has_expired_is_refused(queue):
+    """S6.12: the whole job would be cancelled before its start."""
+    root = await queue.enqueue(report(fetch.bind("a").options(expires_in=2 * HOUR)), delay=HOUR)
+    before = await queue.get_tasks()
+
+    with pytest.raises(TaskStateError, match="expires at"):
+        await queue.reschedule(root, delay=3 * HOUR)
+
+    assert await queue.get_tasks() == before
+
+
 async def test_an_input_with_a_time_of_its_own_stays(queue, clock):
     """S6.12: it may have that time from its options, or from `reschedule`."""
     root = await run(queue, report(fetch.bind("a"), later("b"), fetch.bind("c").options(name="c")), delay=60)
