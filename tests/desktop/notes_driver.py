@@ -22,6 +22,8 @@ class DrivenWindow(notes.Window):
         self.text.focus_force()
         # Tk drops keys until the window has the focus, which it gets only once it is mapped.
         until(lambda: self.update() or self.focus_get() is self.text)
+        # The text of the file counts as an edit.
+        self.saving.exception()
         self.after(1, self._poll)
 
     def _poll(self):
@@ -40,10 +42,6 @@ class DrivenWindow(notes.Window):
         self._press(keys)
         self.update()
         self.saving.exception()
-
-    def upload_again(self):
-        self.children["!button"].invoke()
-        self.saving.result()
 
     def wait(self, seconds):
         """Let time pass, and the uploads that become due end."""

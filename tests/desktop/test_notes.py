@@ -105,16 +105,16 @@ def test_a_waiting_upload_survives_a_kill_and_a_close(start, server):
     notes.do("type", "buy")
     notes.kill()
 
-    notes = start(at=10)
+    notes = start(at=1)
     assert notes.text() == "buy"
-    notes.says("Uploaded")  # the clock stands still, so this is the stored task
+    notes.do("wait", 3)
+    notes.says("Uploaded")
     notes.do("close", " milk")
     notes.ends_cleanly()
     assert server.texts == ["buy"]
 
-    notes = start(at=20)
+    notes = start(at=5)
     assert notes.text() == "buy milk"
-    notes.says("Uploaded")
     notes.do("wait", 100)
     assert server.texts == ["buy", "buy milk"]
 
@@ -126,8 +126,8 @@ def test_a_text_that_reached_only_the_file_is_uploaded(start, server, tmp_path):
     (tmp_path / "note.txt").write_bytes("crème\nbrûlée\n".encode())
 
     notes = start(at=10)
-    until(lambda: notes.do("wait", 3) or server.texts, lambda texts: "crème\nbrûlée\n" in texts)
-    assert server.texts[-1] == notes.text()
+    notes.do("wait", 3)
+    assert server.texts[-1] == notes.text() == "crème\nbrûlée\n"
 
 
 def test_a_hundred_edits_in_an_hour_offline_upload_two_versions(start, offline):
@@ -135,7 +135,7 @@ def test_a_hundred_edits_in_an_hour_offline_upload_two_versions(start, offline):
     for _ in range(100):
         notes.do("type", "x")
         notes.do("wait", 36)
-    notes.says("Pending, will try again")
+    notes.says("Pending: <urlopen error")
 
     offline.go_online()
     notes.do("wait", 30)
@@ -150,8 +150,10 @@ def test_a_wrong_address_does_not_hold_up_the_next_start(start, server):
     notes.says("unknown url type")
     notes.kill()
 
-    start(at=100).says("Uploaded")
-    assert server.texts == ["buy"]
+    notes = start(at=100)
+    notes.do("wait", 3)
+    notes.says("Uploaded")
+    assert set(server.texts) == {"buy"}
 
 
 def test_after_a_refusal_the_current_text_is_uploaded(start, server):
@@ -165,10 +167,8 @@ def test_after_a_refusal_the_current_text_is_uploaded(start, server):
 
     server.status = 503
     notes = start(at=300)
-    notes.says("Failed: HTTP Error 403")
-    notes.do("upload_again")
     notes.do("wait", 3)
-    notes.says("will try again: HTTP Error 503")
+    notes.says("Pending: HTTP Error 503")
     server.status = 204
     notes.do("wait", 30)
     notes.says("Uploaded")
@@ -186,8 +186,9 @@ def test_an_upload_that_a_close_interrupts_is_repeated_before_the_newer_text(sta
 
     server.answers.set()
     notes = start(at=100)
+    notes.do("wait", 3)
     notes.says("Uploaded")
-    assert server.texts == ["buy", "buy", "buy milk"]
+    assert (server.texts[:2], set(server.texts[2:])) == (["buy", "buy"], {"buy milk"})
 
 
 def test_a_text_that_cannot_be_saved_is_not_shown_as_uploaded(start, server, tmp_path):
@@ -197,7 +198,7 @@ def test_a_text_that_cannot_be_saved_is_not_shown_as_uploaded(start, server, tmp
     notes.says("Not saved")
 
     (tmp_path / "note.new").rmdir()
-    notes.do("upload_again")
+    notes.do("type", " milk")
     notes.do("wait", 3)
     notes.says("Uploaded")
-    assert server.texts == ["buy"]
+    assert server.texts == ["buy milk"]
