@@ -83,18 +83,18 @@ class ProcessRunner(Runner):
     """Gives each attempt an idle process or a new one; the queue's slots bound their number.
 
     Args:
-        max_attempts: after how many attempts a process is replaced; None for no limit.
+        max_tasks_per_process: after how many attempts a process is replaced; None for no limit.
     """
 
-    def __init__(self, max_attempts: int | None) -> None:
-        self.max_attempts = max_attempts
+    def __init__(self, max_tasks_per_process: int | None) -> None:
+        self.max_tasks_per_process = max_tasks_per_process
         # While a spawned process imports the main module, it has only the second name.
         self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
         self.first_directory = _current_directory()
         self.children: set[_Child] = set()
         # Shared with the children's threads: whoever removes a child from it decides what becomes of that child.
         self.idle: list[_Child] = []
-        # The `gone` of each process that has had its `max_attempts`, until an attempt takes that process's place.
+        # The `gone` of each process that has had its last attempt, until another attempt takes that process's place.
         self.retired: list[asyncio.Event] = []
         self._grace_ends: float | None = None
 
@@ -171,6 +171,7 @@ class ProcessRunner(Runner):
                 if self.retired:
                     # Otherwise processes that are slow to exit would pile up, with all that they have leaked.
                     await self.retired.pop().wait()
+                    _check_still_wanted(backend)
                 child, is_new = _Child(self), True
             await child.run(call)
             if call.error is None:
@@ -184,8 +185,7 @@ class ProcessRunner(Runner):
                     )
                 if child.loop.time() < deadline:
                     await asyncio.sleep(5 * POLL_SECONDS)
-                    if backend.is_cancel_requested:
-                        raise TaskCancelledError("cancellation was requested before a process could start")
+                    _check_still_wanted(backend)
                     continue
             # A process that has died while it was idle must not cost the task an attempt.
             if is_new or call.has_started or not isinstance(call.error, ChildProcessError):
@@ -214,6 +214,11 @@ class ProcessRunner(Runner):
             while not child.gone.is_set() and loop.time() < self.exit_deadline(began) + REAP_SECONDS:
                 with suppress(TimeoutError):
                     await asyncio.wait_for(child.gone.wait(), POLL_SECONDS)
+
+
+def _check_still_wanted(backend: LocalBackend) -> None:
+    if backend.is_cancel_requested:
+        raise TaskCancelledError("cancellation was requested before a process could start") from None
 
 
 class _Child:
@@ -250,7 +255,7 @@ class _Child:
         if call.error is not None or self._is_ending:
             return
         self._attempts += 1
-        if self._attempts == self._pool.max_attempts:
+        if self._attempts == self._pool.max_tasks_per_process:
             self.end(kill=False)
             self._pool.retired.append(self.gone)
         else:

@@ -106,6 +106,17 @@ async def test_the_next_attempt_waits_for_the_exit_handlers_without_using_its_ti
 
 
 @memory_only
+async def test_an_attempt_that_is_cancelled_while_it_waits_calls_nothing(exiting, tmp_path):
+    """S21.9."""
+    task_id = await waiting_attempt(exiting)
+
+    await exiting.cancel(task_id)
+    (tmp_path / "go").touch()
+
+    assert_task(await exiting.wait(task_id), "cancelled")
+
+
+@memory_only
 async def test_a_process_that_does_not_exit_is_killed_with_a_warning(exiting, monkeypatch, caplog):
     """S21.9."""
     task_id = await waiting_attempt(exiting)
