@@ -62,7 +62,7 @@ class ExplanationReason:
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
-            once, for `SLOTS` how many slots there are, for `STORAGE` how often it has failed in a row.
+            once, for `SLOTS` how many slots are taken, for `STORAGE` how often it has failed in a row.
         ahead: for `SLOTS` how many ready tasks come before this one; None if there are too many to count. For `RATE`,
             if the task's own key is free: at least how many tasks of other keys it waits behind.
         task_ids: for `DEPENDENCY` the chain of dependencies from this task to the root cause.

@@ -269,7 +269,9 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
     reasons += storage
     if not reasons and situation.free_slots <= 0:
         is_overdue = len(situation.overdue) >= situation.slots
-        reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=situation.slots, is_overdue=is_overdue))
+        # After the number of slots was lowered, more may still be taken.
+        taken = situation.slots - situation.free_slots
+        reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=taken, is_overdue=is_overdue))
     return reasons or [ExplanationReason(kind=ReasonKind.NEXT)]
 
 

@@ -417,7 +417,7 @@ class _Call:
                 self._printer.show_progress(describe_progress(len(wanted) - left, len(wanted), running))
                 if not running:
                     held = await self._print_holds(queue, run, held)
-                    delays = await self._print_delays(queue, delays)
+                    delays = await self._print_delays(queue, run, delays)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_SECONDS):
                     await self._wake.wait()
@@ -431,12 +431,12 @@ class _Call:
             self._say("held", f"{name}: waits for {command_line('release', self._database, task)}")
         return held
 
-    async def _print_delays(self, queue: DurableQueue, shown: set[str]) -> set[str]:
+    async def _print_delays(self, queue: DurableQueue, run: Run, shown: set[str]) -> set[str]:
         """Print the jobs that `reschedule` has delayed, unless their lines are in `shown`; return all those lines."""
-        now = datetime.now(UTC)
+        now, limit = datetime.now(UTC), _MAX_WAITS_SHOWN + len(run.record.own_holds)
         lines = {
             f"{self._names[task.id]}: waits until {describe_time(task.next_attempt_at)}"
-            for task in await queue.get_tasks(status=TaskStatus.PENDING, limit=_MAX_WAITS_SHOWN)
+            for task in await queue.get_tasks(status=TaskStatus.PENDING, limit=limit)
             if task.id in self._remaining
             and not task.held
             and task.next_attempt_at

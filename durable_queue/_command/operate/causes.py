@@ -114,6 +114,13 @@ async def tolerated_among(store: Store, tasks: Iterable[StoredTask]) -> set[str]
     return ids & tolerated - needed
 
 
+async def has_successor(store: Store, task: StoredTask) -> bool:
+    """Return whether a later task with the same deduplication key was stored behind a task."""
+    ids = await store.records.get_dependent_ids([task.id]) if task.deduplication_key else ()
+    dependents = (await store.records.get_many(ids)).values()
+    return any(one.deduplication_key == task.deduplication_key for one in dependents)
+
+
 def defaults_of(task: StoredTask) -> frozenset[str]:
     """Return the ids of the dependencies whose outputs a task takes, or has returned, with a default."""
     return task.tolerated | task.children.tolerated if task.children else task.tolerated

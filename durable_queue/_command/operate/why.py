@@ -26,6 +26,7 @@ from durable_queue._command.operate.causes import (
     Search,
     by_cause,
     category_of,
+    has_successor,
     tolerated_among,
 )
 from durable_queue._command.operate.output import (
@@ -377,6 +378,9 @@ class _Examiner:
         finding.is_stuck = True
         if await tolerated_among(store, [task]):
             finding.is_tolerated = True
+            if await has_successor(store, task):
+                finding.add("A later task with its deduplication key has taken over.")
+                return
             finding.add("That is tolerated: what takes its output gets a default.")
         if retry is None:
             return

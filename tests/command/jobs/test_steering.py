@@ -54,11 +54,11 @@ def test_a_hold_survives_an_edit_and_is_waited_for(bench):
 
 def test_a_delayed_job_is_named_and_waited_for(bench):
     """S13.16."""
-    bench.write(step("a", then=STOP), step("b", "a"))
+    bench.write(step("a", then=STOP), *(step(f"other{n}", "a") for n in range(25)), step("b", "a"))
     bench.start().end()
     assert bench.call("reschedule", "jobs.toml", "b", "--delay", "1h").status == 0
 
-    running = bench.start()
+    running = bench.start("b")
     running.wait_for("T delayed     b: waits until ")
     assert bench.call("reschedule", "jobs.toml", "b", "--delay", "0").status == 0
 

@@ -26,6 +26,17 @@ from tests.support import Work
 from tests.waiting import until
 
 
+def test_a_failure_that_a_later_call_has_followed_needs_no_retry(cli):
+    """S2.17."""
+    edge = {"needs": ["old"], "tolerated": frozenset({"id-old"}), "behind": frozenset({"id-old"})}
+    store(
+        task("old", "failed", deduplication_key="k"), task("new", "completed", deduplication_key="k", **edge)
+    )
+
+    assert cli("why q.db old").out.endswith("A later task with its deduplication key has taken over.\n")
+    assert cli("why q.db").status == 0
+
+
 def test_the_sentence_has_names_and_ends_with_the_command(cli):
     store(*nightly())
     assert cli("why q.db prune") == (

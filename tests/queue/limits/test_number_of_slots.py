@@ -38,6 +38,7 @@ async def test_a_lower_number_starts_nothing_until_enough_tasks_have_ended(make_
 
     health = await queue.health()
     assert (health.slots_used, health.slots_allowed) == (3, 1)
+    assert "all 3 are taken" in str(await queue.explain(ids[3]))
     script.let_go(0, 1)
     await queue.wait_all(ids[:2])
     assert "the only one is taken" in str(await queue.explain(ids[3]))
