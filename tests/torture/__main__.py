@@ -108,7 +108,7 @@ def every_recovery(stage: Stage) -> bool:
 
     def rounds(*, is_of_changes: bool) -> Iterator[Round]:
         has_outlived = partial(stage.has_outlived, is_of_changes=is_of_changes)
-        for write in count(5, 15):
+        for write in count(8 if is_of_changes else 5, 15):
             first = Kill(write, stage.chance.choice(list(Moment)))
             for again in count(1):
                 if has_outlived(first):

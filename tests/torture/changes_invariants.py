@@ -16,7 +16,7 @@ AT_ONCE, NEVER = datetime.min.replace(tzinfo=UTC), datetime.max.replace(tzinfo=U
 
 
 def the_latest_call_wins(history: History, stored: Stored) -> Iterator[str]:
-    """S2.16: the law holds for the attempts so far, followed by those of the active tasks."""
+    """S2.16-S2.18: the law holds for the attempts so far, followed by those of the active tasks."""
     cancels = [Cancel(str(ask.task_id), ask.over) for ask in history.about("cancel")]
     asks = [ask for ask in history.asks if _key_of(ask) is not None]
     for key in dict.fromkeys(map(_key_of, asks)):
@@ -39,7 +39,7 @@ def the_latest_call_wins(history: History, stored: Stored) -> Iterator[str]:
 
 
 def a_key_has_one_unstarted_task(_: History, stored: Stored) -> Iterator[str]:
-    """S2.16: further calls replace the task that waits."""
+    """S2.16, S2.17: further calls replace the task that waits."""
     keys = Counter(task.deduplication_key for task in _active(stored) if task.started_at is None)
     for key, count in keys.items():
         if key is not None and count > 1:

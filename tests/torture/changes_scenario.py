@@ -37,7 +37,7 @@ async def edit_by_request(run: ProcessRun) -> None:
 
 
 async def edit(run: ProcessRun) -> None:
-    """Replace a task that waits, and store calls behind it while it runs and after a stop has put it back."""
+    """Replace a task that waits, then store a call behind it once a stop has put it back, and replace that."""
     await run.replace(Rerun("note 1"), "note", delay=MINUTE)
     run.clock.advance(MINUTE / 2)
     twice = RetryPolicy.fixed(max_attempts=2, delay=SECOND)
@@ -45,8 +45,8 @@ async def edit(run: ProcessRun) -> None:
     await run.replace(started, "note", delay=MINUTE, max_delay=MINUTE, retry_policy=twice)
     run.clock.advance(MINUTE / 2)
     await run.begun("note 2")
-    await run.replace(Rerun("note 3"), "note")
     await run.ask("stop", grace=0)
+    await run.replace(Rerun("note 3"), "note")
     await run.replace(Rerun("note 4"), "note", priority=1)
     await run.ask("start")
     await run.ended("note 4")

@@ -125,7 +125,7 @@ class Editor:
 
 
 def check_edits(lines, exits):
-    """S2.16: yield the findings from the journal lines of all edits, and the times by which members had exited."""
+    """S2.16-S2.18: yield the findings from the journal lines of all edits and the exit times of the members."""
     by_key = defaultdict(list)
     for line in lines:
         by_key[line["key"]].append(line)

@@ -50,6 +50,7 @@ def ran(task_id, text, begun=5, idempotency_key=None):
     ],
 )
 def test_the_law_of_the_latest_call(edits, cancels, attempts, finding):
+    """S2.16, S2.17: what the stages accept and report for one key."""
     findings = list(check_key(edits, cancels, attempts))
 
     assert len(findings) == bool(finding), findings

@@ -22,7 +22,7 @@ IN_RECOVERY = [
     "122:before 7:before 2:after",
 ]
 # The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
-OF_CHANGES = [f"{write}:after changes" for write in (10, 11, 14, 15, 22, 30, 36)]
+OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
