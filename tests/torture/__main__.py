@@ -93,7 +93,8 @@ def every_write(stage: Stage) -> bool:
 
     def rounds(*, is_of_changes: bool) -> Iterator[Round]:
         has_outlived = partial(stage.has_outlived, is_of_changes=is_of_changes)
-        for write in count(1):
+        # The first writes make the file, which is the same in both.
+        for write in count(5 if is_of_changes else 1):
             # How much the queue writes at once differs a little from one time to the next.
             if all(has_outlived(Kill(write - less, Moment.BEFORE)) for less in range(1, 6)):
                 return
