@@ -63,7 +63,9 @@ class Dispatcher:
         """Return the answer of an operation that changes stored tasks."""
         check_open()
         ended = asyncio.get_running_loop().create_future()
-        if self._storage.consumer_mailbox is not None and not self._status.is_started:
+        if self._storage.consumer_mailbox is not None and (
+            operation.latest_wins or not self._status.is_started
+        ):
             self._calls.add(ended)
         try:
             return await self._call(operation, check_open)
@@ -88,7 +90,7 @@ class Dispatcher:
     def _run(
         self, operation: Operation[T], caller: Caller, request_id: str | None = None
     ) -> Awaitable[T | Operation[T]]:
-        if operation.follows_requests and self._storage.consumer_mailbox is not None:
+        if operation.latest_wins and self._storage.consumer_mailbox is not None:
             from durable_queue._engine.calls.open_requests import AfterOpenRequests
 
             caller = AfterOpenRequests(caller, self._target, self._take_within_transaction, request_id)

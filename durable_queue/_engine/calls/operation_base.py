@@ -35,14 +35,15 @@ class Operation(Generic[T]):
         name: what a request calls it.
         answer_type: `T`, by which the answer to a request is decoded.
         has_contents: whether its arguments or its answer hold what a queue with keys encrypts.
-        follows_requests: whether the open requests go first, because they could undo it.
-        may_take_long: whether it may take many transactions or wait for a handler, and so cannot go first in that way.
+        latest_wins: whether the latest of several such calls has to win. The open requests then go first, and a
+            close waits for the call.
+        may_take_long: whether it may take many transactions or wait for a handler, and so cannot go first.
     """
 
     name: ClassVar[str]
     answer_type: ClassVar[Any]
     has_contents: ClassVar[bool] = False
-    follows_requests: ClassVar[bool] = False
+    latest_wins: ClassVar[bool] = False
     may_take_long: ClassVar[bool] = False
 
     async def run(self, target: Target, caller: Caller) -> T | Operation[T]:

@@ -52,7 +52,7 @@ MAX_LEFT = 10
 @attrs.define(repr=False, eq=False)
 class Replace(Operation[str]):
     name, answer_type = "replace", str
-    has_contents = follows_requests = True
+    has_contents = latest_wins = True
 
     call: StoredTask
     max_delay: timedelta | None
@@ -198,6 +198,7 @@ class Release(Operation[int]):
 @attrs.define(repr=False, eq=False)
 class Reschedule(Operation[str]):
     name, answer_type = "reschedule", str
+    latest_wins = True
 
     task_id: str
     delay: timedelta | None = None

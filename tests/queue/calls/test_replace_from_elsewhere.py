@@ -260,6 +260,37 @@ async def test_calls_that_were_begun_before_a_close_are_stored(storage, make_que
 
 
 @with_mailbox
+async def test_a_close_waits_for_the_calls_behind_a_slow_write(storage, flaky, make_queue):
+    """S2.18: the stop releases the consumer lock after that write, so the later calls have to borrow it."""
+    queue = make_queue(work=succeed, storage=flaky)
+    await queue.start()
+    await queue.drain()
+    gate = flaky.gate("apply")
+    calls = [asyncio.create_task(save(queue, 1))]
+    await gate.reached()
+    calls += [asyncio.create_task(save(queue, n)) for n in (2, 3)]
+    closing = asyncio.create_task(queue.close())
+    await settle()
+
+    gate.release()
+    await closing
+
+    assert [one.payload for one in await storage.get_all()] == [{"n": 3}]
+    await asyncio.gather(*calls)
+
+
+@with_mailbox
+async def test_a_reschedule_that_a_dead_program_has_left_goes_first(storage, caller):
+    """S2.18."""
+    task_id = await save(caller, 1)
+    left = await leave_request(storage, "reschedule", task_id=task_id, priority=1)
+
+    await caller.reschedule(task_id, priority=2)
+
+    assert (await is_answered(storage, left), (await caller.get_task(task_id)).priority) == (True, 2)
+
+
+@with_mailbox
 async def test_a_cancel_does_not_overtake_the_calls_before_it(queue):
     """S2.18."""
     await queue.start()
