@@ -114,11 +114,11 @@ async def tolerated_among(store: Store, tasks: Iterable[StoredTask]) -> set[str]
     return ids & tolerated - needed
 
 
-async def has_successor(store: Store, task: StoredTask) -> bool:
-    """Return whether a later task with the same deduplication key was stored behind a task."""
+async def successors_of(store: Store, task: StoredTask) -> list[StoredTask]:
+    """Return the later tasks with the same deduplication key that were stored behind a task."""
     ids = await store.records.get_dependent_ids([task.id]) if task.deduplication_key else ()
     dependents = (await store.records.get_many(ids)).values()
-    return any(one.deduplication_key == task.deduplication_key for one in dependents)
+    return [one for one in dependents if one.deduplication_key == task.deduplication_key]
 
 
 def defaults_of(task: StoredTask) -> frozenset[str]:

@@ -26,7 +26,7 @@ from durable_queue._command.operate.causes import (
     Search,
     by_cause,
     category_of,
-    has_successor,
+    successors_of,
     tolerated_among,
 )
 from durable_queue._command.operate.output import (
@@ -378,10 +378,12 @@ class _Examiner:
         finding.is_stuck = True
         if await tolerated_among(store, [task]):
             finding.is_tolerated = True
-            if await has_successor(store, task):
+            successors = await successors_of(store, task)
+            if any(one.status is not TaskStatus.CANCELLED for one in successors):
                 finding.add("A later task with its deduplication key has taken over.")
                 return
-            finding.add("That is tolerated: what takes its output gets a default.")
+            if not successors:
+                finding.add("That is tolerated: what takes its output gets a default.")
         if retry is None:
             return
         if retry.change.fresh:

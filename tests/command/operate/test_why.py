@@ -26,14 +26,16 @@ from tests.support import Work
 from tests.waiting import until
 
 
-def test_a_failure_that_a_later_call_has_followed_needs_no_retry(cli):
+@pytest.mark.parametrize(
+    ("status", "ending"), [("completed", "key has taken over."), ("cancelled", "retry q.db old")]
+)
+def test_a_failure_needs_no_retry_if_a_later_call_does_the_work(cli, status, ending):
     """S2.17."""
     edge = {"needs": ["old"], "tolerated": frozenset({"id-old"}), "behind": frozenset({"id-old"})}
-    store(
-        task("old", "failed", deduplication_key="k"), task("new", "completed", deduplication_key="k", **edge)
-    )
+    store(task("old", "failed", deduplication_key="k"), task("new", status, deduplication_key="k", **edge))
 
-    assert cli("why q.db old").out.endswith("A later task with its deduplication key has taken over.\n")
+    said = cli("why q.db old").out
+    assert (said.endswith(f"{ending}\n"), "tolerated" in said) == (True, False)
     assert cli("why q.db").status == 0
 
 
