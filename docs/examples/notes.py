@@ -10,12 +10,14 @@ from durable_queue import BlockingQueue, DurableQueue, RetryPolicy, TaskStatus, 
 from durable_queue_sqlite import SqliteQueueStorage
 
 NOTE, DRAFT = Path("note.txt"), Path("note.new")
+BUSY = {429, 500, 502, 503, 504}  # an error without a status is retried too
 TWICE_A_MINUTE = RetryPolicy.fixed(max_attempts=10_000, delay=30)
 
 
-@task(retry_policy=TWICE_A_MINUTE, retry_if=lambda error: getattr(error, "code", 500) >= 500)
+@task(retry_policy=TWICE_A_MINUTE, retry_if=lambda error: getattr(error, "code", 503) in BUSY)
 def upload(text: str) -> None:
-    urlopen(Request(sys.argv[1], text.encode(), method="PUT"), timeout=30).close()
+    request = Request(sys.argv[1], text.encode(), {"Content-Type": "text/plain"}, method="PUT")
+    urlopen(request, timeout=30).close()
 
 
 async def save(queue: DurableQueue, text: str) -> None:
@@ -43,8 +45,13 @@ class Window(tk.Tk):
         self.text.pack(fill="both", expand=True)
         self.status.pack()
         self.saving = self.reading = queue.begin(describe(queue.asynchronous))
+        if NOTE.exists():
+            self.text.insert("1.0", text := NOTE.read_bytes().decode())
+            last = queue.get_tasks(newest_first=True, limit=1)
+            if not last or last[0].status is TaskStatus.FAILED or last[0].payload != {"text": text}:
+                self.edited()
+        self.text.edit_modified(False)
         self.text.bind("<<Modified>>", lambda _: self.edited() if self.text.edit_modified() else None)
-        self.text.insert("1.0", NOTE.read_bytes().decode() if NOTE.exists() else "")  # counts as an edit
         self.protocol("WM_DELETE_WINDOW", lambda: self.after_idle(self.destroy))  # after the last edit
         self.refresh()
 

@@ -22,7 +22,7 @@ class DrivenWindow(notes.Window):
         self.text.focus_force()
         # Tk drops keys until the window has the focus, which it gets only once it is mapped.
         until(lambda: self.update() or self.focus_get() is self.text)
-        # The text of the file counts as an edit.
+        # The program may be saving the text of its file.
         self.saving.exception()
         self.after(1, self._poll)
 

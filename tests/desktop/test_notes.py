@@ -16,6 +16,7 @@ pytestmark = needs_linux
 
 class Uploads(BaseHTTPRequestHandler):
     def do_PUT(self):
+        assert self.headers["Content-Type"] == "text/plain"
         self.server.texts.append(self.rfile.read(int(self.headers["Content-Length"])).decode())
         self.server.answers.wait()
         with suppress(ConnectionError):
@@ -105,16 +106,16 @@ def test_a_waiting_upload_survives_a_kill_and_a_close(start, server):
     notes.do("type", "buy")
     notes.kill()
 
-    notes = start(at=1)
+    notes = start(at=10)
     assert notes.text() == "buy"
-    notes.do("wait", 3)
-    notes.says("Uploaded")
+    notes.says("Uploaded")  # the clock stands still, so this is the stored task
     notes.do("close", " milk")
     notes.ends_cleanly()
     assert server.texts == ["buy"]
 
-    notes = start(at=5)
+    notes = start(at=20)
     assert notes.text() == "buy milk"
+    notes.says("Uploaded")
     notes.do("wait", 100)
     assert server.texts == ["buy", "buy milk"]
 
@@ -150,10 +151,8 @@ def test_a_wrong_address_does_not_hold_up_the_next_start(start, server):
     notes.says("unknown url type")
     notes.kill()
 
-    notes = start(at=100)
-    notes.do("wait", 3)
-    notes.says("Uploaded")
-    assert set(server.texts) == {"buy"}
+    start(at=100).says("Uploaded")
+    assert server.texts == ["buy"]
 
 
 def test_after_a_refusal_the_current_text_is_uploaded(start, server):
@@ -165,10 +164,10 @@ def test_after_a_refusal_the_current_text_is_uploaded(start, server):
     notes.says("Failed: HTTP Error 403")
     notes.kill()
 
-    server.status = 503
+    server.status = 429
     notes = start(at=300)
     notes.do("wait", 3)
-    notes.says("Pending: HTTP Error 503")
+    notes.says("Pending: HTTP Error 429")
     server.status = 204
     notes.do("wait", 30)
     notes.says("Uploaded")
@@ -186,9 +185,8 @@ def test_an_upload_that_a_close_interrupts_is_repeated_before_the_newer_text(sta
 
     server.answers.set()
     notes = start(at=100)
-    notes.do("wait", 3)
     notes.says("Uploaded")
-    assert (server.texts[:2], set(server.texts[2:])) == (["buy", "buy"], {"buy milk"})
+    assert server.texts == ["buy", "buy", "buy milk"]
 
 
 def test_a_text_that_cannot_be_saved_is_not_shown_as_uploaded(start, server, tmp_path):
