@@ -1158,7 +1158,9 @@ class Oracle:
             if _dead_reason(item) == "expired":
                 # S8.2: a storage that is not prompt may have found an input expired before the task that takes it.
                 inputs = {one.id for one in self._below([item])}.intersection(noticed)
-                self._expire([one for one in self._overdue() if one.id in inputs])
+                has_expired = self._expire([one for one in self._overdue() if one.id in inputs])
+                while has_expired and self._judge(self.items):
+                    pass
                 self._cancel_trees([item])
         return bool(expired)
 
