@@ -79,8 +79,7 @@ class ChangingOracle(Oracle):
 
     def _move(self, item: Item, at: datetime) -> None:
         """S6.12."""
-        would_expire = item.expires is not None and item.attempts == 0 and item.expires <= at
-        if item.status == "running" or item.children or item.outlasts or would_expire:
+        if item.status == "running" or item.children or item.outlasts or _expires_by(item, at):
             raise RefusedError("TaskStateError")
         due = at if at > self.now else None
         inputs = self._below([item], _is_waiting_input)
@@ -89,6 +88,8 @@ class ChangingOracle(Oracle):
             is_later = due is not None and (one.due is None or one.due < due)
             has_own_time = one.due is not None and not one.has_turn_time
             if not has_own_time and one.due != due and not (is_later and one.id in needed):
+                if _expires_by(one, at):
+                    raise RefusedError("TaskStateError")
                 one.due, one.has_turn_time = due, due is not None
         item.due, item.has_turn_time = at if item.status == "retryScheduled" else due, False
         item.brought_forward += 1
@@ -142,6 +143,10 @@ class ChangingOracle(Oracle):
 
     def _is_within_limits(self, node: Node) -> bool:
         return (self.knows_foreign or node.type != "foreign") and super()._is_within_limits(node)
+
+
+def _expires_by(item: Item, at: datetime) -> bool:
+    return item.expires is not None and item.attempts == 0 and item.expires <= at
 
 
 def _is_waiting_input(item: Item) -> bool:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from durable_queue import DurableQueue
 from tests.model import cases
 from tests.model.changes import Call, story_of_changes
 from tests.model.oracle import Oracle
@@ -48,8 +49,13 @@ def test_the_input_of_a_child_with_a_key_spawns_no_successor():
     tell_stories([640509])
 
 
-def test_the_law_alone_finds_a_claimed_task_that_is_replaced(monkeypatch):
-    monkeypatch.setattr("durable_queue._core.replacing._has_started", lambda task: False)
+def test_the_law_alone_finds_a_call_that_is_dropped(monkeypatch):
+    enqueue = DurableQueue.enqueue
+    monkeypatch.setattr(
+        DurableQueue,
+        "enqueue",
+        lambda self, task, **options: enqueue(self, task, **options | {"replace": False}),
+    )
     call = Event("change", change=Call(Node(name="call", deduplication_key="d1")))
     with pytest.raises(AssertionError, match="t0 has run, and is said to have new arguments"):
         tell_stories([1], draw=lambda number, length: [call, call])
