@@ -81,7 +81,9 @@ class Server:
 
     def __enter__(self):
         try:
-            self.create()
+            # Making the files takes a second or more, in which another test could be given the same port.
+            with socket.create_server(("127.0.0.1", self.port)):
+                self.create()
             self.start()
         except BaseException:
             self.__exit__()
