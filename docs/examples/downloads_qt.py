@@ -89,7 +89,8 @@ class Window(QtWidgets.QWidget):
                 current = self.table.currentItem()
                 self.table.takeTopLevelItem(self.table.indexOfTopLevelItem(item))
                 self.table.insertTopLevelItem(index, item)
-                self.table.setCurrentItem(current)
+                if current is not None:
+                    self.table.setCurrentItem(current)
             for column, text in enumerate(texts):
                 self.items[task_id].setText(column, text)
 

@@ -3,6 +3,7 @@
 import os
 import sys
 import tkinter as tk
+from concurrent.futures import Future
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -44,7 +45,8 @@ class Window(tk.Tk):
         self.queue, self.text, self.status = queue, tk.Text(self, wrap="word"), tk.Label(self)
         self.text.pack(fill="both", expand=True)
         self.status.pack()
-        self.saving = self.reading = queue.begin(describe(queue.asynchronous))
+        self.reading = queue.begin(describe(queue.asynchronous))
+        self.saving: Future[None] | None = None
         if NOTE.exists():
             self.text.insert("1.0", text := NOTE.read_bytes().decode())
             last = queue.get_tasks(newest_first=True, limit=1)
@@ -61,10 +63,11 @@ class Window(tk.Tk):
 
     def refresh(self) -> None:
         self.after(200, self.refresh)
-        if self.saving.done() and self.reading.done():
-            done, self.reading = self.reading, self.queue.begin(describe(self.queue.asynchronous))
-            error = self.saving.exception()
-            self.status["text"] = f"Not saved: {error}" if error else done.result()
+        if self.saving and self.saving.done() and self.saving.exception():
+            self.status["text"] = f"Not saved: {self.saving.exception()}"
+        elif self.reading.done():
+            self.status["text"] = self.reading.result()
+            self.reading = self.queue.begin(describe(self.queue.asynchronous))
 
 
 def main() -> None:

@@ -23,7 +23,8 @@ class DrivenWindow(notes.Window):
         # Tk drops keys until the window has the focus, which it gets only once it is mapped.
         until(lambda: self.update() or self.focus_get() is self.text)
         # The program may be saving the text of its file.
-        self.saving.exception()
+        if self.saving:
+            self.saving.result()
         self.after(1, self._poll)
 
     def _poll(self):
