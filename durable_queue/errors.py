@@ -220,8 +220,8 @@ def _how_it_ended(task: StoredTask) -> str:
     return f"{verb} at {failure.failed_at:%Y-%m-%d %H:%M:%S} UTC with {failure.error_type}{text}"
 
 
-class StoredTraceback(DurableQueueError):  # noqa: N818 - never raised
-    """The stored traceback of a task's error. It appears only as the ``__cause__`` of a `TaskFailedError`."""
+class StoredTraceback(DurableQueueError):  # noqa: N818 - it only shows a traceback
+    """The stored traceback of a task's error. It is the ``__cause__`` of a `TaskFailedError`."""
 
 
 class UnknownTaskTypeError(DurableQueueError, LookupError):

@@ -145,6 +145,8 @@ class DurableQueue:
             `set_max_concurrent_tasks` changes it later.
         max_tasks_per_process: after how many attempts a process of ``run_in="process"`` is replaced by a new one. Use
             it for a library that leaks memory. By default there is no limit.
+        process_initializer: a function without arguments that each process of ``run_in="process"`` calls once, before
+            it imports a task function. Define it at the top level of a module.
         retention: how long completed tasks are kept. By default they stay until you `purge` them. A task also stays as
             long as a task that depends on it can still run or be retried.
         stop_grace: how long the end of the ``with`` block waits for running tasks before it interrupts them. By default
@@ -162,6 +164,10 @@ class DurableQueue:
         on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task waits for
             a program that has one, and with ``"fail"`` it fails. By default the task is held. But if its task class is
             registered without a handler, the default is to fail the task.
+        resolve_type: a function that gets the type name of a stored task which is not registered, and returns its task
+            function or None. The queue registers the result under that name. The function is called in a thread when
+            such a task is about to start, and no task starts meanwhile. If it returns None or raises,
+            `on_unknown_type` applies to that type until the queue is started again.
         gates: the gates for the options `requires` and `defer_on` of a task, as a dict by name. See `add_gate`.
         middleware: functions that get the `TaskContext` and return a context manager, which is entered around each
             attempt, wherever the handler runs. The first is the outermost. A context manager sees the handler's
@@ -209,6 +215,8 @@ class DurableQueue:
         gates: Mapping[str, ManualGate] | None = None,
         log_tracebacks: bool = False,
         max_tasks_per_process: int | None = None,
+        process_initializer: Callable[[], object] | None = None,
+        resolve_type: Callable[[str], TaskFunction[..., Any, Any] | None] | None = None,
     ) -> None:
         check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
@@ -216,6 +224,8 @@ class DurableQueue:
         check_function(random_fraction, "random_fraction")
         check_function(id_generator, "id_generator")
         check_plain(capture, "capture")
+        check_plain(process_initializer, "process_initializer")
+        check_plain(resolve_type, "resolve_type")
         # An int is tested first, so that it does not load the other class.
         if type(max_concurrent_tasks) is int or not isinstance(
             max_concurrent_tasks, durable_queue.AdaptiveConcurrency
@@ -243,6 +253,8 @@ class DurableQueue:
             id_generator=id_generator,
             max_concurrent_tasks=max_concurrent_tasks,
             max_tasks_per_process=max_tasks_per_process,
+            process_initializer=process_initializer,
+            resolve_type=resolve_type,
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
@@ -251,7 +263,7 @@ class DurableQueue:
             log_tracebacks=log_tracebacks,
         )
         self._load_ahead()
-        self._engine = Engine(storage, options, owner=self)
+        self._engine = Engine(storage, options, owner=self, register=self.register)
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
         with without_our_frames:
             for name, gate in (gates or {}).items():
@@ -1661,7 +1673,10 @@ class DurableQueue:
             from durable_queue._runners.process.pool import ProcessRunner
 
             pools = (runner for runner in self._engine.runners.all if isinstance(runner, ProcessRunner))
-            return next(pools, None) or ProcessRunner(self._engine.options.max_tasks_per_process)
+            options = self._engine.options
+            return next(pools, None) or ProcessRunner(
+                options.max_tasks_per_process, options.process_initializer
+            )
         raise ValueError('run_in must be "thread", "process" or a durable_queue.dask.DaskRunner')
 
     def _type_names(self, types: Collection[_Kind]) -> list[str]:

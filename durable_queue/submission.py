@@ -3,6 +3,9 @@
 The adapter passes the call to a `Submitter`, which validates it and returns a `Submission`. Inside the transaction it
 calls `Submission.store`; or, if it has locked the whole store, `Submission.decide`, and inserts the records. The rules
 are those of `DurableQueue.enqueue`. `durable_queue.transactional.Enqueuer` has the methods that applications call.
+
+If the queue is not in the application's database, keep the submission until the commit, and then pass it to
+`Submitter.store`.
 """
 
 from __future__ import annotations
@@ -15,8 +18,16 @@ from durable_queue._boundary import StorageBoundary
 from durable_queue._core.admission import admit
 from durable_queue._core.keys import Access
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
-from durable_queue._engine.calls.enqueue import FIRST, chained_nodes, ids_of, listed_nodes, one_node
+from durable_queue._engine.calls.enqueue import (
+    FIRST,
+    chained_nodes,
+    ids_of,
+    listed_nodes,
+    one_node,
+    store_drafts,
+)
 from durable_queue._engine.calls.register import RegisterOptions as RegisterOptions
 from durable_queue._engine.calls.register import declared_options
 from durable_queue._engine.drafting import Drafter, Drafting, Node
@@ -117,6 +128,14 @@ class Submission(Generic[T]):
         self._ids_may_repeat = drafter.id_generator is not None
         self._answer = answer
 
+    @property
+    def drafts(self) -> list[StoredTask]:
+        """The records that the call would store. Those of the given tasks come first, and then those of their inputs.
+
+        They have their final ids and times. Keys and dependencies have not been looked up yet.
+        """
+        return [changed(draft.record, created_at=self._created_at) for draft in self._drafts]
+
     def is_expired(self, task: StoredTask) -> bool:
         """Whether a task is past its `expires_at` for this call, and so holds no key."""
         return is_expired(task, self._now)
@@ -168,6 +187,14 @@ class Submission(Generic[T]):
                     raise
             else:
                 return answer
+
+    async def _store_in(self, queue: DurableQueue) -> T:
+        engine = engine_of(queue)
+        engine.begin_call()
+        ids = await store_drafts(
+            self._nodes, self._drafts, self._created_at, engine, engine.writer, warns=False
+        )
+        return self._answer(ids)
 
     async def _decide(
         self, lookups: Lookups, conflicting: Collection[str]
@@ -269,6 +296,19 @@ class Submitter:
     ) -> Submission[dict[str, str]]:
         """See `DurableQueue.enqueue_graph`."""
         return self._submission(graph_nodes(graph, key, group), dict)
+
+    async def store(self, submission: Submission[T]) -> T:
+        """Store a submission through the queue that was given, and return the result of its call.
+
+        Await this in the queue's event loop. The tasks keep the ids and times of `Submission.drafts`.
+
+        Raises:
+            QueueStateError: no queue was given.
+            Exception: any error of `DurableQueue.enqueue`.
+        """
+        if self._queue is None:
+            raise QueueStateError("there is no queue to store in; make the Submitter with one")
+        return await submission._store_in(self._queue)  # noqa: SLF001 - of this module
 
     def _submission(self, nodes: Sequence[Node], answer: Callable[[Mapping[str, str]], T]) -> Submission[T]:
         if self._queue is not None and self._queue.is_closed:

@@ -113,6 +113,8 @@ class TaskFailure:
         cause_task_id: for a dependent ended by its policy, the task at the root of the cascade. It stays when a caller
             cancels that dependent too, and the kind then becomes "cancelled".
         kind: where it comes from; None if an earlier release wrote it or the storage drops it. Not compared.
+        error_class: the module and the qualified name of the error's class, such as ``"builtins.ValueError"``. None if
+            no exception was raised, if an earlier release wrote the failure, or if the storage drops it. Not compared.
     """
 
     error: str = attrs.field(repr=False)
@@ -122,6 +124,7 @@ class TaskFailure:
     attempt: int = 0
     cause_task_id: str | None = None
     kind: FailureKind | None = attrs.field(default=None, eq=False, repr=False)
+    error_class: str | None = attrs.field(default=None, eq=False, repr=False)
 
     def __getstate__(self) -> dict[str, Any]:
         return attrs.asdict(self, recurse=False)
@@ -143,6 +146,7 @@ class TaskFailure:
             "attempt": self.attempt,
             "causeTaskId": self.cause_task_id,
             **({} if self.kind is None else {"kind": self.kind}),
+            **({} if self.error_class is None else {"errorClass": self.error_class}),
         }
 
     @classmethod
@@ -162,6 +166,7 @@ class TaskFailure:
             cause_task_id=reader.text("causeTaskId", default=None),
             # A newer release may have more kinds.
             kind=_FAILURE_KINDS.get(reader.text("kind", default=None)),
+            error_class=reader.text("errorClass", default=None),
         )
 
 

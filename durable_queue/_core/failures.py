@@ -64,6 +64,7 @@ def failure_of(
         failed_at=at,
         attempt=attempt,
         kind=kind,
+        error_class=storable(f"{type(error).__module__}.{type(error).__qualname__}", ERROR_TEXT_LIMIT),
     )
 
 

@@ -16,7 +16,7 @@ methods, and through callbacks that are registered with it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.local import calling_task
@@ -44,10 +44,12 @@ from durable_queue.storage import Capability, QueueStorage
 class Engine(Parts):
     """All parts of one queue. Code outside `DurableQueue` gets it from `durable_queue.queue.engine_of`."""
 
-    def __init__(self, storage: QueueStorage, options: Options, *, owner: object) -> None:
+    def __init__(
+        self, storage: QueueStorage, options: Options, *, owner: object, register: Callable[..., None]
+    ) -> None:
         # The queue must not be collected while its engine works, because its finalizer might close the storage.
         self._owner = owner
-        super().__init__(storage, options)
+        super().__init__(storage, options, register)
         worker = Worker(self, Claimer(self))
         self.writer = writer = Writer(self, worker)
 

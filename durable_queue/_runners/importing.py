@@ -1,16 +1,34 @@
-"""Finds a decorated handler by its name, as another process has to."""
+"""How another process imports a handler: after the initializer, and by a name that decorators may have taken."""
 
 from __future__ import annotations
 
 import inspect
 import pickle
 import sys
+from collections.abc import Callable
 from functools import reduce
-from typing import Any
+from typing import Any, ClassVar
 
 import attrs
 
 MAX_WRAPPERS = 100
+
+
+@attrs.frozen
+class Initializer:
+    """Calls a function when it is unpickled, unless that has already succeeded in this process."""
+
+    function: Callable[[], object]
+    has_run: ClassVar[bool] = False
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _initialize, (self.function,)
+
+
+def _initialize(function: Callable[[], object]) -> None:
+    if not Initializer.has_run:
+        function()
+        Initializer.has_run = True
 
 
 @attrs.frozen

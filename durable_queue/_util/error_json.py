@@ -37,6 +37,7 @@ def error_from_json(data: dict[str, Any]) -> BaseException:
     nearest base that is.
     """
     name, text = data["classes"][0][1].rpartition(".")[2], data["text"]
+    names = dict(zip(("__module__", "__qualname__"), data["classes"][0], strict=True))
     for module, path in data["classes"]:
         with suppress(Exception):
             kind: Any = reduce(getattr, path.split("."), sys.modules[module])
@@ -44,7 +45,7 @@ def error_from_json(data: dict[str, Any]) -> BaseException:
                 error = _instance(kind, data)
                 if (kind.__name__, text_of(error)) == (name, text):
                     return error
-                return _instance(type(name, (kind,), {"__str__": lambda _: text}), data)
+                return _instance(type(name, (kind,), {"__str__": lambda _: text, **names}), data)
     return Exception(text)
 
 

@@ -50,6 +50,14 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
     def _submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
         """Store a validated call in the open transaction; return its result, or an awaitable of that."""
 
+    def store(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
+        """Store a call that a `durable_queue.submission.Submitter` has validated, in the transaction that is open.
+
+        Returns:
+            The result of the call, or an awaitable of it if the connection is asynchronous.
+        """
+        return self._submit(submission)
+
     def register(
         self, task_class: type[Task] | TaskFunction[..., Any, Any], **options: Unpack[RegisterOptions]
     ) -> None:

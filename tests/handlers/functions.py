@@ -155,3 +155,18 @@ def waiting_parent(file: str) -> Leaf:
 
 ALL = [leaf, join, tree, describe, spawning, chain, misplaced, marking]
 ALL += [named, told, keyword_parent, dropping, raising, marking_with, unchanged, waiting_parent]
+
+
+class UnpicklableError(Exception):
+    def __init__(self):
+        self.text = lambda: "its text needs a lambda"
+
+    def __str__(self):
+        return self.text()
+
+
+def last_error():
+    record = TaskContext.current().record
+    if record.last_failure is None:
+        raise UnpicklableError
+    return [record.id, record.attempts, record.last_failure.error_class]

@@ -6,6 +6,7 @@ from functools import partial
 from unittest.mock import patch
 
 from durable_queue import DurableQueue, DurableQueueError, TaskGraph
+from durable_queue.submission import Submitter
 from tests.model.changes import Call, Move
 from tests.model.changing import ChangingOracle
 from tests.model.oracle import Item
@@ -53,8 +54,15 @@ async def enqueue(side: Side, call: Call, plan: Plan, way: Way, *, is_stopped: b
             return oracle.replace(plan, call.max_delay, elsewhere=elsewhere, is_stopped=is_stopped)
         return oracle.enqueue(plan, elsewhere=elsewhere)[node.name]
 
+    async def store(queue: DurableQueue) -> str:
+        if call.replace is not None:
+            return await queue.enqueue(task, **options)
+        # The other steps of the walk use `enqueue` itself. A submission has to follow the same rules (S17.12).
+        submitter = Submitter(queue)
+        return await submitter.store(submitter.enqueue(task, options))
+
     await side.call(
-        lambda queue: queue.enqueue(task, **options),
+        store,
         expect,
         ids=plan.generated_ids,
         is_enqueue=needs_no_mailbox,

@@ -91,6 +91,11 @@ class TaskContext:
             self._backend.has_read_metadata = True
         return MappingProxyType(self._backend.task.metadata)
 
+    @property
+    def record(self) -> StoredTask:
+        """The task's record as it was when this attempt began, with fields such as `created_at` and `last_failure`."""
+        return self._backend.task
+
     def now(self) -> datetime:
         """Return the time of the queue's clock, in UTC. In a process or on a cluster, a fake clock stands still."""
         return self._backend.now()

@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import partial
 from typing import Any
 
-from durable_queue._core.admission import admit
+from durable_queue._core.admission import Draft, admit
 from durable_queue._core.keys import Access, NeedsLockError
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
@@ -95,16 +95,28 @@ async def _store(
     check_open()
     drafter, now = parts.drafter, parts.clock.now()
     drafts = await Drafting(drafter, nodes, now, metadata).collect(check_open)
+    return await store_drafts(nodes, drafts, drafter.created_at(now), parts, writer, warns=warns)
+
+
+async def store_drafts(
+    nodes: Sequence[Node],
+    drafts: Sequence[Draft],
+    created_at: datetime,
+    parts: Parts,
+    writer: Writer,
+    *,
+    warns: bool,
+) -> dict[str, str]:
+    """Do the rest of `enqueue` for nodes that have been drafted."""
     if not drafts:
         return {}
-    created_at = drafter.created_at(now)
 
     async def decide(tx: Transaction, without_lock: Access = Access.MAY_LOCK) -> dict[str, str]:
         id_of = await admit(
             tx,
             drafts,
             created_at,
-            ids_may_repeat=drafter.id_generator is not None,
+            ids_may_repeat=parts.drafter.id_generator is not None,
             access=Access.CONSUMER if parts.lock.is_ours else without_lock,
             on_deduplicated=partial(_warn_if_different, parts.registry) if warns else None,
         )

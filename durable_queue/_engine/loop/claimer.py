@@ -61,6 +61,10 @@ class Claimer:
             return
         if (free_slots := self.free_slots(len(batch.attempts))) <= 0:
             return
+        if parts.resolver is not None and parts.resolver.is_busy:
+            # The resolver wakes the worker when it has its answer.
+            parts.timers.nothing_is_ready(tx.now)
+            return
         if parts.services.cache.is_used and await self._complete_hits(tx):
             return
         limits = parts.slots.limits(batch.attempts) if parts.limiter.is_limited else None
@@ -75,6 +79,7 @@ class Claimer:
             keyed=parts.keyed.claims(tx, limits) if limits and parts.keyed.types else None,
             without=parts.failed.claims if parts.failed.waiting else (),
             successors=self._successors,
+            stops_at=None if parts.resolver is None else parts.resolver.begin,
         )
         if limits is not None:
             parts.limiter.remember(limits)

@@ -16,6 +16,7 @@ from durable_queue._core.scheduling import TaskFactory, plan_next_runs
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.limits.keyed import KeyedReady
+from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.timers import HOUSEKEEPING_BATCH, Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.outcome_settings import OutcomeSettings
@@ -52,9 +53,11 @@ class Housekeeping:
         keyed: KeyedReady,
         precedence: Precedence,
         undeclared: UndeclaredSchedules,
+        resolver: Resolver | None,
     ) -> None:
         self._status = status
         self._registry = registry
+        self._resolver = resolver
         self._settings = settings
         self._timers = timers
         self._ready = ready
@@ -146,10 +149,14 @@ class Housekeeping:
         ended = []
         if taken.to_review:
             await revive_for(tx, taken.to_review)
-            ended = await review(tx, taken.to_review, self._registry.can_run)
+            ended = await review(tx, taken.to_review, self._may_run)
         if taken.deadlines:
             ended += await self._fail_late(tx, [task_id for _, task_id in taken.deadlines])
         return ended + [end_expired(tx, task) for task in await timers.find_expired(tx)]
+
+    def _may_run(self, task: StoredTask) -> bool:
+        """Whether to end the parking of a task. If its type then cannot be resolved, its claim parks it again."""
+        return self._registry.can_run(task) or (self._resolver is not None and self._resolver.may_find(task))
 
     def written(self) -> None:
         """Forget the work of the last `run`, because its transaction is stored."""

@@ -36,6 +36,7 @@ from durable_queue._engine.loop.consumer_lock import ConsumerLockHandle
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
@@ -63,6 +64,8 @@ class Options(NamedTuple):
     id_generator: Callable[[], str] | None
     max_concurrent_tasks: int | AdaptiveConcurrency
     max_tasks_per_process: int | None
+    process_initializer: Callable[[], object] | None
+    resolve_type: Callable[[str], object] | None
     max_interruptions: int | None
     on_unknown_type: Literal["fail", "hold"] | None
     rerun_interrupted: bool
@@ -76,7 +79,7 @@ class Options(NamedTuple):
 class Parts(ABC):
     """Makes the parts of one queue, each after those that it uses."""
 
-    def __init__(self, given_storage: QueueStorage, options: Options) -> None:
+    def __init__(self, given_storage: QueueStorage, options: Options, register: Callable[..., None]) -> None:
         clock, hooks, settings = options.clock, options.hooks, options.settings
         self.options, self.clock, self.hooks, self.settings = options, clock, hooks, settings
         self.status = status = RunStatus()
@@ -102,6 +105,9 @@ class Parts(ABC):
             rerun_interrupted=options.rerun_interrupted,
             why_encrypted=encrypting.error_of,
         )
+        self.resolver: Resolver | None = None
+        if options.resolve_type is not None:
+            self.resolver = Resolver(options.resolve_type, register, registry, timers.wake_to_claim)
         self.drafter = drafter = Drafter(registry, clock, options.id_generator, hooks)
         self.cancelled_keys = CancelledKeys(registry)
         self.limiter = limiter = Limiter(clock, registry, timers.wake_to_claim_threadsafe)
@@ -155,6 +161,7 @@ class Parts(ABC):
             keyed=keyed,
             precedence=precedence,
             undeclared=self.undeclared,
+            resolver=self.resolver,
         )
         self.failed = FailedWrites(
             storage,

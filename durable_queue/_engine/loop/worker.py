@@ -54,6 +54,8 @@ class Worker:
         parts.limiter.stop()
         parts.outages.clear()
         parts.undeclared.stop()
+        if parts.resolver is not None:
+            parts.resolver.stop()
         parts.runners.stop()
         parts.slots.stop()
         if parts.hooks.observer is not None:
@@ -66,7 +68,11 @@ class Worker:
         """Whether no attempt is under way or unwritten, and no task is known to be ready."""
         parts, failed = self._parts, self._parts.failed
         return not (
-            parts.slots.attempts or failed.waiting or parts.timers.may_be_ready or failed.is_backing_off
+            parts.slots.attempts
+            or failed.waiting
+            or parts.timers.may_be_ready
+            or failed.is_backing_off
+            or (parts.resolver is not None and parts.resolver.is_busy)
         )
 
     def take_batch(self) -> Batch | None:

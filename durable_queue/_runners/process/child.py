@@ -106,7 +106,7 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    handler, task, middleware, attempt, lock_name, directory, log_style, is_cached = loaded
+    _, handler, task, middleware, attempt, lock_name, directory, log_style, is_cached = loaded
     # After the import of the handler, whose module may configure the log.
     ChildLog.adopt(log_style)
     with suppress(OSError):

@@ -29,7 +29,7 @@ from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
 from durable_queue._engine.task_type import TaskType
-from durable_queue._runners.importing import import_problem, importable
+from durable_queue._runners.importing import Initializer, import_problem, importable
 from durable_queue._runners.process.child import CANCEL, MAIN_NAMES
 from durable_queue._runners.process.group import Channel, ProcessGroup
 from durable_queue._runners.process.log import ChildLog
@@ -84,9 +84,11 @@ class ProcessRunner(Runner):
 
     Args:
         max_tasks_per_process: after how many attempts a process is replaced; None for no limit.
+        initializer: what each process calls before it imports a handler, or None.
     """
 
-    def __init__(self, max_tasks_per_process: int | None) -> None:
+    def __init__(self, max_tasks_per_process: int | None, initializer: Callable[[], object] | None) -> None:
+        self._initializer = initializer
         self.max_tasks_per_process = max_tasks_per_process
         # While a spawned process imports the main module, it has only the second name.
         self.main_module = _describe_main("__main__") or _describe_main("__mp_main__")
@@ -105,6 +107,8 @@ class ProcessRunner(Runner):
         if isinstance(task_type.codec, ClassCodec):
             parts["task class"] = task_type.codec.task_class
         parts |= {f"middleware {name_of(one)}": one for one in host.hooks.middleware}
+        if self._initializer is not None:
+            parts["process_initializer"] = self._initializer
         for what, value in parts.items():
             if problem := self._import_problem(value):
                 raise TypeError(
@@ -139,6 +143,8 @@ class ProcessRunner(Runner):
         scope = os.getpid() if simulated_time else ""
         lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
         message = (
+            # It comes first, because unpickling the rest imports the application's modules.
+            None if self._initializer is None else Initializer(self._initializer),
             importable(task_type.handler),
             task,
             [importable(one) for one in backend.services.drafter.hooks.middleware_for(record)],

@@ -2,7 +2,9 @@
 
 import asyncio
 
-from durable_queue import Save, TaskStatus
+import pytest
+
+from durable_queue import QueueStateError, Save, TaskStatus
 from durable_queue.submission import Submitter, TransactionReader
 from tests.support import Work
 
@@ -38,3 +40,21 @@ async def test_lookups_may_wait(queue, storage):
     assert duplicate == ([], first)
     stored = await queue.get_task(task_id)
     assert (stored.status, stored.depends_on, stored.sequence) == (TaskStatus.WAITING, (first,), 2)
+
+
+async def test_a_submission_that_the_queue_stores_later_keeps_its_id_and_times(make_queue, clock):
+    """S17.12."""
+    queue = make_queue(work=lambda task, context: None)
+    submitter, began = Submitter(queue), clock.now()
+    submission = submitter.enqueue(Work(), {"delay": 60})
+    [draft] = submission.drafts
+    await queue.start()
+    clock.advance(60)
+    assert await queue.get_tasks() == []
+
+    record = await queue.wait(await submitter.store(submission))
+
+    assert (record.id, record.created_at, draft.created_at) == (draft.id, began, began)
+    assert record.status.value == "completed"
+    with pytest.raises(QueueStateError, match="no queue to store in"):
+        await Submitter().store(submission)

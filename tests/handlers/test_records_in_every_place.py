@@ -1,0 +1,28 @@
+"""A function that the queue resolves by its name sees its record, and its errors keep their class, wherever it runs."""
+
+from contextlib import closing
+
+from durable_queue import BlockingQueue, task
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.handlers import functions
+from tests.queue.common import tries
+
+FUNCTIONS = {}
+QUEUE_OPTIONS = {"resolve_type": FUNCTIONS.get}
+
+
+def test_a_retry_of_a_resolved_function_sees_the_class_of_the_last_error(place):
+    """S16.11, S16.12."""
+    plain = functions.last_error
+
+    async def coroutine():
+        return plain()
+
+    function = FUNCTIONS["late"] = task(
+        coroutine if place.name == "coroutine" else plain, run_in=place.run_in
+    )
+    with closing(BlockingQueue(SqliteQueueStorage(place.file))) as other:
+        other.register(function, type="late", run_in="thread")
+        task_id = other.enqueue(function.bind(), retry_policy=tries(2))
+
+    assert place.wait(task_id).result == [task_id, 2, "tests.handlers.functions.UnpicklableError"]
