@@ -19,6 +19,7 @@ INTEGRATION_FOLDERS = {
         "cluster",
         "dashboard",
         "desktop",
+        "django_backend",
         "operator_layer",
         "postgres",
         "pydantic_models",

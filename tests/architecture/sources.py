@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
+import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -23,8 +24,13 @@ def module_name(file: Path) -> str:
 
 
 MODULES = {module_name(file): file for package in PACKAGES for file in files(package)}
-PUBLIC_MODULES = {name for name in MODULES if not any(part.startswith("_") for part in name.split("."))}
-NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "postgres", "telemetry", "web")}
+# Django dictates the names of an app's modules, and only Django imports those.
+PUBLIC_MODULES = {
+    name for name in MODULES if "._" not in name and not name.startswith("durable_queue.django.")
+}
+NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "django", "postgres", "telemetry", "web")}
+TOO_NEW = {"durable_queue.django"} if sys.version_info < (3, 12) else set()
+"""The modules whose extra has nothing for this Python."""
 
 _RELEASED = Path(__file__).with_name("released_names.txt").read_text("utf-8")
 RELEASED = {

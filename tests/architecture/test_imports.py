@@ -38,14 +38,14 @@ def asks_datetime(node):
         ),
         (
             "import durable_queue_sqlite; from durable_queue import *",
-            ["cronsim", "zoneinfo", "filelock", "sqlalchemy"],
+            ["cronsim", "zoneinfo", "filelock", "sqlalchemy", "django"],
         ),
         (
             "import durable_queue_sqlite",
             ["durable_queue._engine.attempts.steps", "multiprocessing", "distributed", "starlette"],
         ),
         ("import durable_queue_sqlite, durable_queue.testing", ["opentelemetry", "durable_queue._telemetry"]),
-        ("import durable_queue_sqlite, durable_queue._command.operate.perform", ["psycopg"]),
+        ("import durable_queue_sqlite, durable_queue._command.operate.perform", ["psycopg", "django"]),
         ("import durable_queue.testing", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis"]),
         ("import durable_queue_sqlite", ["pytest", "hypothesis", "freezegun", "contract_tests"]),
         ("import durable_queue.__main__", ["aiosqlite", "sqlite3", "durable_queue_sqlite", "pytest"]),

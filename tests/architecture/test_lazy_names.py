@@ -8,14 +8,7 @@ import sys
 import pytest
 
 import durable_queue
-from tests.architecture.sources import MODULES, ROOT
-
-PUBLIC_MODULES = sorted(
-    name
-    for name in MODULES
-    if name.startswith("durable_queue") and not any(part.startswith("_") for part in name.split("."))
-)
-WITH_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "postgres", "telemetry", "web")}
+from tests.architecture.sources import MODULES, NEED_EXTRAS, PUBLIC_MODULES, ROOT, TOO_NEW
 
 
 def fresh(program):
@@ -164,8 +157,8 @@ def test_the_modules_of_the_sqlite_adapter_are_attributes_of_its_package():
 @pytest.mark.parametrize(
     "modules",
     [
-        [name for name in PUBLIC_MODULES if name not in WITH_EXTRAS],
-        pytest.param(sorted(WITH_EXTRAS), marks=pytest.mark.integration),
+        sorted(PUBLIC_MODULES - NEED_EXTRAS - {"contract_tests"}),
+        pytest.param(sorted(NEED_EXTRAS - TOO_NEW), marks=pytest.mark.integration),
     ],
     ids=["without extras", "with extras"],
 )

@@ -10,7 +10,10 @@ from tests.architecture.sources import NEED_EXTRAS, RELEASED, ROOT
 
 @pytest.mark.parametrize(
     "modules",
-    [RELEASED.keys() - NEED_EXTRAS, pytest.param(NEED_EXTRAS, marks=pytest.mark.integration)],
+    [
+        RELEASED.keys() - NEED_EXTRAS,
+        pytest.param(RELEASED.keys() & NEED_EXTRAS, marks=pytest.mark.integration),
+    ],
     ids=["without extras", "with extras"],
 )
 def test_released_modules_keep_their_names(modules):

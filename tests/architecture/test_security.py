@@ -26,8 +26,15 @@ PICKLES_CALLS = {
 }
 """For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
-IMPORTS_BY_NAME = ["durable_queue: import_module", "durable_queue._command.work.loading: __import__"]
-"""The package loads the modules of its own table, and the command `work` its argument; never anything stored."""
+IMPORTS_BY_NAME = [
+    "durable_queue: import_module",
+    "durable_queue._command.work.loading: __import__",
+    "durable_queue.django._finding: import_module",
+]
+"""The package loads the modules of its own table, and the command `work` its argument.
+
+Only the Django backend imports a stored name, as Django defines it, and takes nothing but a Django task (S31.3).
+"""
 
 
 def test_no_data_can_become_code():

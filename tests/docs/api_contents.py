@@ -152,6 +152,12 @@ PAGES = [
         {"durable_queue.postgres": "PostgresQueueStorage PostgresEnqueuer PostgresEffects"},
     ),
     Page(
+        "django.md",
+        "Django",
+        "These names need the extra `durable-queue[django]`. The guide is [Django](../../how-to/django.md).",
+        {"durable_queue.django": "options with_worker run_tasks enqueue get_queue Backend"},
+    ),
+    Page(
         "testing.md",
         "Clocks and test tools",
         "[Test your program](../../how-to/test-your-program.md) shows these tools at work.",

@@ -1,4 +1,4 @@
-"""The recipe "A Django project", as the guide shows it, in a project from `startproject`."""
+"""The recipe for Django that the guide of 0.5.0 had, in a project from `startproject`."""
 
 import os
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 
 from durable_queue import BlockingQueue, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.docs.pages import ROOT, blocks
+from tests.docs.pages import ROOT
 
 URLS = """
 from .views import sign_up
@@ -88,8 +88,8 @@ def python(folder, *words):
 @pytest.fixture
 def project(tmp_path):
     python(tmp_path, "-m", "django", "startproject", "mysite", ".")
-    guide = blocks(ROOT / "docs" / "how-to" / "web-frameworks.md")
-    texts = [(block.title, block.code) for block in guide if block.title.startswith("mysite/")]
+    recipe = (ROOT / "tests" / "web_frameworks" / "mysite").glob("*.py")
+    texts = [(f"mysite/{file.name}", file.read_text()) for file in recipe]
     texts += [("mysite/settings.py", 'INSTALLED_APPS.append("mysite")'), ("mysite/models.py", MODELS)]
     for name, text in [*texts, ("mysite/urls.py", URLS), ("mysite/tests.py", MORE_TESTS)]:
         with (tmp_path / name).open("a") as file:

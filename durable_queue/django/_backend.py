@@ -1,0 +1,55 @@
+"""`Backend`: the interface that Django asks of a task backend."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.core.checks import CheckMessage
+from django.tasks import Task, TaskResult
+from django.tasks.exceptions import TaskResultDoesNotExist
+from django.tasks.signals import task_enqueued
+
+from durable_queue.django._checks import check_site
+from durable_queue.django._finding import find_task
+from durable_queue.django._results import enqueue_options, result_of
+from durable_queue.django._running import bind
+from durable_queue.django._settings import ConfiguredBackend
+from durable_queue.django._site import current_site
+from durable_queue.django._transactions import find_record, submit
+
+
+class Backend(ConfiguredBackend):
+    """The backend to name in the setting ``TASKS``. Django makes it, and calls its methods."""
+
+    supports_async_task = True
+    supports_defer = True
+    supports_get_result = True
+    supports_priority = True
+
+    def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        # With an empty list, Django accepts any `queue_name`.
+        super().__init__(alias, {"QUEUES": [], **params})
+
+    def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
+        """Store a task with the open transaction, or at once if there is none."""
+        self.validate_task(task)
+        site = current_site()
+        enqueued = submit(site, bind(site.function_of(task), task, args, kwargs), enqueue_options(task))
+        result = result_of(enqueued.draft, task, self.alias)
+        task_enqueued.send(type(self), task_result=result)
+        return result
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """Return the state of a Django task that is stored, or that the open transaction has enqueued."""
+        site, task_id = current_site(), str(result_id)
+        # An id often comes from a URL, and the queue refuses a text that no id could be.
+        is_possible = task_id.isprintable() and task_id.strip() and len(task_id) <= 200
+        record = find_record(site, task_id) if is_possible else None
+        if record is None or (task := find_task(record.type)) is None:
+            raise TaskResultDoesNotExist(result_id)
+        return result_of(record, task, self.alias)
+
+    def check(self, **kwargs: object) -> list[CheckMessage]:  # noqa: ARG002 - Django's signature
+        """Return the mistakes in the settings and in the options of tasks. No database is opened."""
+        return list(check_site())

@@ -1,0 +1,60 @@
+"""Django's system checks for the backend."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from django.conf import settings
+from django.core import checks
+from django.db import connections
+
+from durable_queue.django._finding import django_tasks
+from durable_queue.django._options import options_of
+from durable_queue.django._schedules import declared_paths, schedule_of
+from durable_queue.django._settings import HOW_TO_CONFIGURE
+from durable_queue.django._site import current_site
+
+
+def check_is_configured(**_: object) -> Iterator[checks.CheckMessage]:
+    """Warn if the app is installed and ``TASKS`` is not set. A site may choose another backend, as for its tests."""
+    if not settings.is_overridden("TASKS"):
+        yield checks.Warning(
+            "The setting TASKS is missing, so Django runs each task at once and stores none.",
+            hint=f"To use the queue, {HOW_TO_CONFIGURE}.",
+            id="durable_queue.W001",
+        )
+
+
+def check_site() -> Iterator[checks.CheckMessage]:
+    """Yield what would keep the queue or one of its tasks from working."""
+    if errors := _errors_of(current_site, "TASKS", "E001"):
+        yield from errors
+        return
+    site = current_site()
+    if site.settings.is_shared_file and not _can_be_shared(site.settings.database):
+        yield checks.Error(
+            "The queue shares Django's SQLite file, and requests would fail with 'database is locked'.",
+            hint='Give the database the OPTIONS {"transaction_mode": "IMMEDIATE", "init_command": '
+            '"PRAGMA journal_mode=WAL"}.',
+            id="durable_queue.E002",
+        )
+    for path, task in {task.module_path: task for task in django_tasks if options_of(task.func)}.items():
+        yield from _errors_of(partial(site.function_of, task), path, "E003")
+    for path in declared_paths():
+        yield from _errors_of(partial(schedule_of, site, path), path, "E004")
+
+
+def _errors_of(function: Callable[[], object], subject: str, number: str) -> list[checks.CheckMessage]:
+    try:
+        function()
+    except Exception as error:  # noqa: BLE001 - it is reported
+        return [checks.Error(str(error), obj=subject, id=f"durable_queue.{number}")]
+    return []
+
+
+def _can_be_shared(database: str) -> bool:
+    options = connections[database].settings_dict["OPTIONS"]
+    has_wal = re.search(r"journal_mode\W+wal", options.get("init_command", ""), re.IGNORECASE)
+    return bool(has_wal) and str(options.get("transaction_mode")).upper() in ("IMMEDIATE", "EXCLUSIVE")

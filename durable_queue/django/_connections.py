@@ -1,0 +1,53 @@
+"""The database connections of a task: closed after each attempt, or lent by a test."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
+from typing import Any
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.db import connections
+
+from durable_queue import TaskContext
+
+_lent: list[Any] = []
+
+
+@contextmanager
+def lending_connections() -> Iterator[None]:
+    """Let tasks use the connections of this thread, so that they see what its transactions have written."""
+    _lent[:] = connections.all()
+    for connection in _lent:
+        connection.inc_thread_sharing()
+    try:
+        yield
+    finally:
+        while _lent:
+            _lent.pop().dec_thread_sharing()
+
+
+class Connections:
+    """The middleware that closes the connections of an attempt. Django does that only for requests."""
+
+    def __init__(self, _context: TaskContext) -> None:
+        self._borrowed = list(_lent)
+        self._stack = AsyncExitStack()
+
+    def __enter__(self) -> None:
+        for connection in self._borrowed:
+            connections[connection.alias] = connection
+
+    def __exit__(self, *_: object) -> None:
+        for connection in self._borrowed:
+            del connections[connection.alias]
+        connections.close_all()
+
+    async def __aenter__(self) -> None:
+        # As for a request under ASGI, the ORM gets one thread for this attempt, and the connections belong to it.
+        await self._stack.enter_async_context(ThreadSensitiveContext())
+        await sync_to_async(self.__enter__)()
+        self._stack.push_async_callback(sync_to_async(self.__exit__))
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._stack.aclose()

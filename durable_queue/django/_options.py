@@ -1,0 +1,57 @@
+"""The decorator `options`, and the schedules that it has declared."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any, TypeVar, Unpack
+
+from durable_queue import task
+from durable_queue.clock import Duration
+from durable_queue.submission import RegisterOptions
+
+_Function = TypeVar("_Function", bound=Callable[..., Any])
+
+schedules: dict[str, dict[str, Any]] = {}
+"""The arguments for `DurableQueue.schedule` of each function that has been imported, by its import path."""
+
+
+def options(
+    *,
+    cron: str | None = None,
+    every: Duration | None = None,
+    timezone: str | None = None,
+    **options: Unpack[RegisterOptions],
+) -> Callable[[_Function], _Function]:
+    """Give a task retries, limits or a schedule. Write it below Django's ``@task``. Other backends ignore it.
+
+    Args:
+        cron: runs the task without arguments at the times of a cron expression, such as ``"0 3 * * *"``.
+        every: runs the task without arguments at this interval, instead of `cron`.
+        timezone: the time zone of `cron`. By default it is the setting ``TIME_ZONE``.
+        options: the options of `DurableQueue.register`, such as ``retries=3``. A Django task takes neither ``type`` nor
+            ``cache=True``. Its `migrate` gets a dict with the keys ``"args"`` and ``"kwargs"``.
+
+    Raises:
+        TypeError: an option is unknown, or the decorator stands above Django's ``@task``.
+        ValueError: `timezone` is given without `cron`.
+    """
+    task(**options)  # refuses an unknown option
+    if timezone is not None and cron is None:
+        raise ValueError("timezone= says how cron= is read; give cron= too, or leave timezone= out")
+
+    def decorate(function: _Function) -> _Function:
+        if not inspect.isfunction(function):
+            raise TypeError("@options takes a function; write @task first, and @options(...) below it")
+        vars(function)["durable_queue_options"] = options_of(function) | options
+        if cron is not None or every is not None:
+            path = f"{function.__module__}.{function.__qualname__}"
+            schedules[path] = {"cron": cron, "every": every, "timezone": timezone}
+        return function
+
+    return decorate
+
+
+def options_of(function: Callable[..., Any]) -> dict[str, Any]:
+    """Return a copy of the options for `DurableQueue.register` that a function has from `options`."""
+    return dict(getattr(function, "durable_queue_options", {}))

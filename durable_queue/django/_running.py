@@ -1,0 +1,135 @@
+"""Makes a task function of a Django task.
+
+Every such function has the two parameters ``args`` and ``kwargs``. The queue would otherwise check and decode the
+arguments by their annotations, which Django ignores.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from functools import partial
+from types import TracebackType
+from typing import Any, cast
+
+from asgiref.sync import async_to_sync
+from django import tasks
+from django.tasks.exceptions import InvalidTask
+from django.tasks.signals import task_started
+
+import durable_queue
+from durable_queue import Call, TaskContext, TaskFunction
+from durable_queue.django._finding import find_task
+from durable_queue.django._options import options_of
+from durable_queue.django._results import as_json, result_of
+
+raised: dict[str, tuple[Exception, TracebackType | None]] = {}
+"""By task id, the error of an attempt in this process, until ``_signals.py`` has seen how the attempt was stored."""
+
+
+def function_for(
+    path: str, task: tasks.Task, alias: str, overrides: dict[str, Any]
+) -> TaskFunction[..., Any, Any]:
+    """Return the task function that runs a Django task, with its options and with `overrides` on top of those."""
+    options = options_of(task.func)
+    if "type" in options:
+        raise InvalidTask(
+            f"{path} cannot have type=, because a Django task is stored under its import path; "
+            "after a rename, keep the task importable under its old path"
+        )
+    if options.get("cache") is True:
+        raise InvalidTask(
+            f"{path} cannot have cache=True, because the cache does not see the code of a Django task; "
+            'use cache_by=... or cache="arguments"'
+        )
+    for name in "limit_by", "cache_by":
+        if options.get(name) is not None:
+            options[name] = _with_named_arguments(options[name], name, task)
+    options |= {"type": path, **overrides}
+    is_here = options.get("run_in", "thread") == "thread"
+    attempt = partial(_attempt_here, task, alias) if is_here else partial(_attempt_elsewhere, path, alias)
+    return cast("TaskFunction[..., Any, Any]", durable_queue.task(attempt, **options))
+
+
+def bind(function: TaskFunction[..., Any, Any], task: tasks.Task, args: Any, kwargs: Any) -> Call[Any]:
+    """Return a call of the function that runs a task. Arguments that do not fit the task raise `TypeError`."""
+    try:
+        # A decorator may supply arguments, so only the outermost function counts.
+        inspect.signature(task.func, follow_wrapped=False).bind(*_positional(task, None, args), **kwargs)
+    except TypeError as error:
+        raise TypeError(f"{task.module_path}: {error}") from None
+    return function.bind(as_json(args, task), as_json(kwargs, task))
+
+
+def _positional(task: tasks.Task, context: object, args: list[Any]) -> list[Any]:
+    return [context, *args] if task.takes_context else args
+
+
+def _with_named_arguments(function: Callable[..., Any], option: str, task: tasks.Task) -> Callable[..., Any]:
+    """Adapt an option such as ``lambda host: host`` to the parameters ``args`` and ``kwargs``."""
+    signature, names = inspect.signature(task.func), inspect.signature(function).parameters.keys()
+    if not names <= signature.parameters.keys():
+        raise InvalidTask(
+            f"{option} must take arguments of {task.module_path}, by their names: "
+            f"{', '.join(signature.parameters) or 'it has none'}"
+        )
+
+    def adapted(args: list[Any], kwargs: dict[str, Any]) -> Any:
+        bound = signature.bind(*_positional(task, None, args), **kwargs)
+        bound.apply_defaults()
+        return function(**{name: bound.arguments[name] for name in names})
+
+    return adapted
+
+
+def _attempt_here(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    try:
+        return _attempt(task, alias, args, kwargs)
+    except Exception as error:
+        # With the traceback as it is here, before the queue's frames are added.
+        raised[TaskContext.current().task_id] = error, error.__traceback__
+        raise
+
+
+def _attempt_elsewhere(path: str, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    # By its path, because Django 6.0 cannot pickle a task.
+    if (task := find_task(path)) is None:
+        raise ImportError(f"a new process has found no Django task at {path}; restart the worker")
+    return _attempt(task, alias, args, kwargs)
+
+
+def _attempt(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    context = TaskContext.current()
+    result = result_of(context.record, task, alias)
+    task_started.send_robust(type(tasks.task_backends[alias]), task_result=result)
+    call = partial(task.func, *_positional(task, tasks.TaskContext(task_result=result), args), **kwargs)
+    try:
+        # Not in the queue's event loop. From here, the ORM uses the connections of this thread, which we close.
+        value = (
+            async_to_sync(_until_cancelled)(call, context) if inspect.iscoroutinefunction(call) else call()
+        )
+    except (SystemExit, KeyboardInterrupt) as error:
+        # These must not end the server's queue. An ordinary error of the same name is stored with the right class.
+        kind = type(type(error).__name__, (Exception,), {"__module__": type(error).__module__})
+        raise kind(*error.args).with_traceback(error.__traceback__) from error.__context__
+    return as_json(value, task)
+
+
+async def _until_cancelled(call: Callable[[], Any], context: TaskContext) -> Any:
+    """Await a call, and cancel it when its task is asked to stop, as by a timeout."""
+    running = asyncio.current_task()
+
+    async def cancel_on_request() -> None:
+        await context.wait_cancelled()
+        if running is not None:
+            running.cancel()
+
+    watching = asyncio.create_task(cancel_on_request())
+    try:
+        return await call()
+    except asyncio.CancelledError:
+        context.raise_if_cancelled()
+        raise
+    finally:
+        watching.cancel()

@@ -1,0 +1,130 @@
+"""Reads the setting ``TASKS``: where the queue is stored, and which options it has."""
+
+# ruff: noqa: PLC0415 - a site on SQLite has no psycopg
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Mapping
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.tasks import task_backends
+from django.tasks.backends.base import BaseTaskBackend
+
+from durable_queue import BlockingQueue, DurableQueue, QueueStorage
+from durable_queue.transactional import Enqueuer
+from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
+
+HOW_TO_CONFIGURE = 'write TASKS = {"default": {"BACKEND": "durable_queue.django.Backend"}} in your settings'
+
+_DEFAULTS = {
+    "max_concurrent_tasks": 4,
+    "retention": timedelta(days=7),
+    # Docker kills a container ten seconds after it has asked it to stop.
+    "stop_grace": timedelta(seconds=8),
+    "failure_history": 10,
+    "log_tracebacks": True,
+}
+_QUEUE_OPTIONS = inspect.signature(DurableQueue).parameters.keys() - {"storage", "standby", "resolve_type"}
+_STORAGE_OPTIONS = {"database", "path", "shared", "dsn", "schema"}
+
+_ONLY_FOR_PSYCOPG = {"context", "cursor_factory", "prepare_threshold"}
+
+
+class ConfiguredBackend(BaseTaskBackend):  # type: ignore[misc]
+    """The base of `Backend`, by which the modules below that class find it among Django's backends."""
+
+
+def our_backends() -> list[ConfiguredBackend]:
+    """Return the entries of ``TASKS`` that use the queue."""
+    return [backend for backend in task_backends.all() if isinstance(backend, ConfiguredBackend)]
+
+
+class Settings:
+    """The backend's entry in ``TASKS``.
+
+    Attributes:
+        alias: its key there.
+        database: the alias of the database whose transactions an enqueue follows.
+        is_postgres: whether the queue is in that database, and that is PostgreSQL.
+        is_shared_file: whether the queue is in that database, and that is SQLite.
+        queue_options: the defaults for a site, and over them the queue's arguments in ``OPTIONS``.
+
+    Raises:
+        ImproperlyConfigured: there is not exactly one such entry, or its options do not fit.
+    """
+
+    def __init__(self) -> None:
+        backends = our_backends()
+        if not backends:
+            raise ImproperlyConfigured(f"the setting TASKS does not name the queue; {HOW_TO_CONFIGURE}")
+        if len(backends) > 1:
+            raise ImproperlyConfigured(
+                "a site has one queue, so only one entry of TASKS may use durable_queue.django.Backend; "
+                "tell kinds of tasks apart by priority, or by @options(max_concurrent=...)"
+            )
+        if not apps.is_installed("durable_queue.django"):
+            raise ImproperlyConfigured(
+                "the queue needs its app; add 'durable_queue.django' to INSTALLED_APPS"
+            )
+        given: Mapping[str, Any] = backends[0].options
+        if unknown := given.keys() - _QUEUE_OPTIONS - _STORAGE_OPTIONS:
+            known = ", ".join(sorted(_QUEUE_OPTIONS | _STORAGE_OPTIONS))
+            raise ImproperlyConfigured(f"TASKS has the unknown option {min(unknown)!r}; known are {known}")
+        self._given = given
+        self.alias: str = backends[0].alias
+        self.database: str = given.get("database", DEFAULT_DB_ALIAS)
+        self.queue_options: dict[str, Any] = _DEFAULTS | {
+            name: given[name] for name in given.keys() & _QUEUE_OPTIONS
+        }
+        vendor = connections[self.database].vendor
+        self.is_postgres: bool = vendor == "postgresql" and "path" not in given
+        self.is_shared_file = bool(given.get("shared")) and not self.is_postgres
+        if self.is_shared_file and (vendor != "sqlite" or "path" in given):
+            raise ImproperlyConfigured("the option 'shared' of TASKS needs a SQLite database, and no 'path'")
+        if given.get("dsn") and not self.is_postgres:
+            raise ImproperlyConfigured("the option 'dsn' of TASKS needs a PostgreSQL database, and no 'path'")
+
+    def make_storage(self) -> QueueStorage:
+        """Return the site's real storage, which is not open yet."""
+        if self.is_postgres:
+            from durable_queue.postgres import PostgresQueueStorage
+
+            dsn = self._given.get("dsn") or partial(_address_of, self.database)
+            return PostgresQueueStorage(dsn, schema=self._given.get("schema", "durable_queue"))
+        if self.is_shared_file:
+            return SqliteQueueStorage(connections[self.database].settings_dict["NAME"], shared=True)
+        # Never relative to the working directory, or a cron job would enqueue into another file than the server reads.
+        path = Path(getattr(settings, "BASE_DIR", ""), self._given.get("path", "queue.sqlite3"))
+        if not path.is_absolute():
+            raise ImproperlyConfigured(
+                "the queue needs a file; set BASE_DIR, or give an absolute 'path' in the OPTIONS of TASKS"
+            )
+        return SqliteQueueStorage(path)
+
+    def make_enqueuer(self, queue: BlockingQueue) -> Enqueuer[Any]:
+        """Return an enqueuer for this thread's open transaction. The queue must be in Django's database."""
+        connection = connections[self.database].connection
+        if self.is_shared_file:
+            return SqliteEnqueuer(connection, queue)
+        from durable_queue.postgres import PostgresEnqueuer
+
+        return PostgresEnqueuer(connection, queue)
+
+
+def _address_of(database: str) -> str:
+    """Return the address that Django would connect to now. Some database backends rotate the password."""
+    connection = connections[database]
+    parameters = connection.get_connection_params()
+    if role := connection.settings_dict["OPTIONS"].get("assume_role"):
+        escaped = role.replace("\\", "\\\\").replace(" ", "\\ ")
+        parameters["options"] = f"{parameters.get('options', '')} -c role={escaped}"
+    for_libpq = {name: value for name, value in parameters.items() if name not in _ONLY_FOR_PSYCOPG}
+    return str(connection.Database.conninfo.make_conninfo(**for_libpq))

@@ -1,0 +1,154 @@
+"""Stores tasks with Django's transaction.
+
+A call is validated at once, and gets its id and its times then. A queue in Django's database takes the call inside the
+transaction. Any other queue takes it just after the commit.
+
+In both cases the call is also one of the transaction's ``on_commit`` callbacks. Django drops those at a rollback, also
+of a savepoint. So they say which tasks the open transaction has, although the queue cannot see these yet.
+"""
+
+from __future__ import annotations
+
+import logging
+from bisect import insort
+from contextlib import suppress
+from functools import cache
+from typing import Any, TypeVar, Unpack
+
+from django.conf import settings
+from django.db import connections, transaction
+from django.utils.asyncio import async_unsafe
+
+from durable_queue import BlockingQueue, Call, StorageError, StoredTask, TaskId, UnknownTaskTypeError
+from durable_queue.django._site import Site, current_site
+from durable_queue.django._worker import worker
+from durable_queue.submission import EnqueueOptions, Submission, Submitter
+
+logger = logging.getLogger("durable_queue")
+
+_T = TypeVar("_T")
+
+
+class Enqueued:
+    """A validated call. Calling the object stores it, unless the queue has it already.
+
+    Attributes:
+        draft: the record that it will have.
+        task_id: its id. With a deduplication key, it is None until the call is stored.
+    """
+
+    def __init__(self, submission: Submission[str]) -> None:
+        self._submission = submission
+        # What `setUpTestData` has enqueued is stored once for each test.
+        self._stored_in: Site | None = None
+        self.draft = submission.drafts[0]
+        self.task_id = None if self.draft.deduplication_key else self.draft.id
+
+    def store_in_transaction(self, site: Site) -> None:
+        """Store it on Django's connection."""
+        connection = connections[site.settings.database]
+        connection.validate_no_broken_transaction()
+        with transaction.atomic(connection.alias, savepoint=False), connection.wrap_database_errors:
+            self.task_id = str(site.settings.make_enqueuer(site.queue).store(self._submission))
+
+    def __call__(self) -> None:
+        site = current_site()
+        if not (site.is_in_database or self._stored_in is site):
+            self.task_id = site.queue.call(Submitter(site.queue.asynchronous).store(self._submission))
+            self._stored_in = site
+        if settings.DEBUG and not (site.is_for_test or worker.has_started):
+            _warn_if_nobody_works(site)
+
+
+@async_unsafe(
+    "an enqueue would block the event loop; await task.aenqueue(...), or sync_to_async(enqueue)(...)"
+)  # type: ignore[untyped-decorator]
+def submit(site: Site, call: Call[Any], options: EnqueueOptions) -> Enqueued:
+    """Validate a call, and store it with this thread's transaction. Without a transaction, store it at once."""
+    enqueued = Enqueued(Submitter(site.queue.asynchronous).enqueue(call, options))
+    connection = connections[site.settings.database]
+    if site.is_in_database:
+        enqueued.store_in_transaction(site)
+    if connection.in_atomic_block:
+        connection.on_commit(enqueued)
+        if not site.is_for_test:
+            # Ours go first, because Django drops the remaining callbacks if one raises. Its test tools need the order.
+            callbacks = connection.run_on_commit
+            insort(callbacks, callbacks.pop(), key=lambda entry: not isinstance(entry[1], Enqueued))
+    elif site.is_in_database or connection.connection is None or connection.autocommit:
+        enqueued()
+    else:
+        raise transaction.TransactionManagementError(
+            "without autocommit, Django does not tell the queue of a commit; use transaction.atomic() instead"
+        )
+    return enqueued
+
+
+@cache
+def _warn_if_nobody_works(site: Site) -> None:
+    with suppress(StorageError):
+        if site.queue.consumer() is None:
+            logger.warning(
+                "a task is stored, but no worker is running; it waits for `manage.py run_tasks`, or for a server "
+                "whose wsgi.py or asgi.py calls durable_queue.django.with_worker"
+            )
+
+
+def _uncommitted(site: Site) -> list[Enqueued]:
+    connection = connections[site.settings.database]
+    callbacks = connection.run_on_commit if connection.in_atomic_block else []
+    return [callback for _, callback, _ in callbacks if isinstance(callback, Enqueued)]
+
+
+def is_only_in_test_case(connection: Any) -> bool:
+    """Whether a connection has no transaction but those of a ``TestCase``, which count as committed."""
+    return all(block._from_testcase for block in connection.atomic_blocks)  # noqa: SLF001 - as `atomic(durable=True)` asks
+
+
+def find_record(site: Site, task_id: str) -> StoredTask | None:
+    """Return the record of a task that is stored, or that this thread's transaction has enqueued."""
+    draft = next((one.draft for one in _uncommitted(site) if one.task_id == task_id), None)
+    # A ``TestCase`` keeps its callbacks after their tasks have run.
+    if draft is None or site.is_for_test:
+        return site.queue.get_task(task_id) or draft
+    return draft
+
+
+def enqueue(call: Call[_T], **options: Unpack[EnqueueOptions]) -> TaskId[_T] | None:
+    """Enqueue a call of one of the queue's own task functions, with Django's transaction.
+
+    Args:
+        call: a call of a function in the ``tasks.py`` of an installed app. It may take the outputs of other calls.
+        options: the options of `DurableQueue.enqueue`, except ``replace`` and ``max_delay``.
+
+    Returns:
+        The id of the task. It is None if the call has a ``deduplication_key`` and is stored only at the commit, because
+        another task may have that key by then.
+
+    Raises:
+        Exception: any error of `DurableQueue.enqueue`.
+    """
+    try:
+        task_id = submit(current_site(), call, options).task_id
+    except UnknownTaskTypeError as error:
+        error.add_note(
+            "In Django, define or import a function with the queue's own @task in the tasks.py of an installed app. "
+            "For a function with Django's @task, write function.enqueue(...)."
+        )
+        raise
+    return None if task_id is None else TaskId(task_id)
+
+
+def get_queue() -> BlockingQueue:
+    """Return the site's queue, for example to cancel, retry or list tasks. Do not start or close it.
+
+    Its methods take no part in Django's transactions. Each test has a new queue, so do not keep it in a global.
+
+    Raises:
+        Exception: Django's ``ImproperlyConfigured`` if the setting ``TASKS`` does not name the backend.
+    """
+    site = current_site()
+    if site.is_for_test and is_only_in_test_case(connections[site.settings.database]):
+        for store in _uncommitted(site):
+            store()
+    return site.queue

@@ -1,0 +1,3 @@
+from durable_queue.django import with_worker
+
+application = with_worker(application)

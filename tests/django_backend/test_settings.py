@@ -1,0 +1,99 @@
+"""The system checks, `migrate`, and the options that say where the queue is."""
+
+import pytest
+
+
+def test_a_right_site_passes_its_checks_and_migrate_makes_its_file(project):
+    project.configure("OPTIONS['path'] = 'shop/tasks.db'")
+
+    assert project.manage("check").stderr == ""
+    assert not (project.folder / "shop/tasks.db").exists()
+    assert project.manage("migrate").stderr == ""
+    assert (project.folder / "shop/tasks.db").exists()
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ("del TASKS", "W001) The setting TASKS is missing"),
+        (
+            "INSTALLED_APPS.remove('durable_queue.django'); import django.tasks",
+            "E001) the queue needs its app",
+        ),
+        ("TASKS['other'] = TASKS['default']", "E001) a site has one queue"),
+        ("OPTIONS['max_concurrent_tasks'] = 0", "E001) max_concurrent_tasks must be"),
+        ("OPTIONS['dsn'] = 'dbname=shop'", "E001) the option 'dsn' of TASKS needs"),
+        ("OPTIONS.update(shared=True, path='a.db')", "E001) the option 'shared' of TASKS needs"),
+        ("del BASE_DIR", "E001) the queue needs a file"),
+        (
+            "OPTIONS['shared'] = True; DATABASES['default']['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}",
+            "E002)",
+        ),
+        (
+            "OPTIONS['shared'] = True; DATABASES['default']['OPTIONS'] = {'init_command': 'PRAGMA journal_mode=WAL'}",
+            "E002)",
+        ),
+    ],
+)
+def test_the_checks_find_a_wrong_setting(project, settings, message):
+    project.configure(settings)
+
+    assert message in project.manage("check", "--fail-level=WARNING", status=1).stderr
+
+
+def test_the_checks_name_each_task_with_wrong_options(project):
+    mistakes = {
+        "retries=-1": "retries must be",
+        "cache=True": "cannot have cache=True",
+        "type='other'": "cannot have type=",
+        "max_concurrent=1, limit_by=lambda site: site": "by their names: host",
+        "cron='at night'": "cron",
+        "every=60": "missing a required argument: 'host'",
+    }
+    for number, options in enumerate(mistakes):
+        project.append("shop/tasks.py", f"@task\n@options({options})\ndef wrong{number}(host): pass")
+    project.append("shop/tasks.py", "@options(every=60)\ndef wrong6(): pass")
+
+    lines = [line for line in project.manage("check", status=1).stderr.splitlines() if "wrong" in line]
+
+    for line, message in zip(lines, [*mistakes.values(), "is no task"], strict=True):
+        assert message in line
+
+
+def test_with_another_backend_the_options_and_the_worker_do_nothing(project):
+    project.configure("TASKS = {'default': {'BACKEND': 'django.tasks.backends.immediate.ImmediateBackend'}}")
+
+    assert project.manage("migrate").stderr == ""
+    project.shell("""
+        import wsgiref.util, mysite.wsgi
+        wsgiref.util.setup_testing_defaults(request := {})
+        mysite.wsgi.application(request, lambda *_: None).close()
+        assert tasks.clear_sessions.enqueue().status == "SUCCESSFUL"
+    """)
+    assert list(project.folder.glob("queue.*")) == []
+
+
+def test_an_app_with_tasks_for_a_missing_library_is_left_out(project):
+    (project.folder / "blog").mkdir()
+    project.append("blog/tasks.py", "import not_installed")
+    project.configure("INSTALLED_APPS += ['blog']")
+
+    assert "blog.tasks are left out: No module named 'not_installed'" in project.manage("check").stderr
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_migrate_makes_the_schema_with_the_role_that_django_assumes(project, postgres):
+    postgres.execute('CREATE ROLE "shop owner" SUPERUSER')
+    project.configure("""
+        OPTIONS["schema"] = "jobs"
+        DATABASES["default"]["OPTIONS"] |= {"assume_role": "shop owner", "server_side_binding": True}
+    """)
+    project.manage("migrate")
+
+    project.shell("""
+        from django.db import connection
+        jobs.echo.enqueue().refresh()
+        owners = connection.connection.execute("SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'jobs'")
+        assert owners.fetchall() == [("shop owner",)]
+    """)
+    assert project.queue.get_tasks() == []
