@@ -82,7 +82,7 @@ async def claim_next(
     keyed: KeyedTasks | None = None,
     without: Collection[str] = (),
     successors: Successors | None = None,
-    stops_at: Callable[[StoredTask], bool] | None = None,
+    begin_resolving: Callable[[StoredTask], bool] | None = None,
 ) -> list[StoredTask]:
     """Claim the next tasks that may start, and return their running records.
 
@@ -96,7 +96,7 @@ async def claim_next(
         keyed: None when no type has a limit for each key.
         without: ids that must not be claimed.
         successors: the keys whose next holders have to wait.
-        stops_at: whether the search has to end before a task, because its type is being resolved.
+        begin_resolving: begins to resolve a task's type if that is unknown, and returns whether the search has to end.
     """
     search = _Search(tx, slots, limits, keyed, without)
     while len(search.claimed) < slots and not search.has_stopped:
@@ -108,7 +108,7 @@ async def claim_next(
         if not ready or (successors and await successors.hold_back(tx)):
             break
         skipped_before = len(search.skipped)
-        if expired := await search.claim_among(ready, reason_to_park, keeps_back, stops_at):
+        if expired := await search.claim_among(ready, reason_to_park, keeps_back, begin_resolving):
             await settle(tx, [end_expired(tx, task) for task in expired])
             if search.has_changed_too_much():
                 break
@@ -124,7 +124,7 @@ class _Search:
     Attributes:
         claimed: the running records so far.
         skipped: the ids that further reads leave out.
-        has_stopped: whether `stops_at` has ended the search.
+        has_stopped: whether `begin_resolving` has ended the search.
     """
 
     has_stopped = False
@@ -169,7 +169,7 @@ class _Search:
         ready: Sequence[StoredTask],
         reason_to_park: Callable[[StoredTask], str | None],
         keeps_back: Callable[[StoredTask, Sequence[StoredTask]], Awaitable[bool]] | None,
-        stops_at: Callable[[StoredTask], bool] | None,
+        begin_resolving: Callable[[StoredTask], bool] | None,
     ) -> list[StoredTask]:
         """Claim or skip these tasks in order while slots are free; return those that were found expired."""
         tx = self._tx
@@ -187,7 +187,7 @@ class _Search:
             elif hides_others:
                 # Only as many tasks of a key were read as may start, so the next of that key may come before this one.
                 break
-            elif stops_at is not None and stops_at(task):
+            elif begin_resolving is not None and begin_resolving(task):
                 self.has_stopped = True
                 break
             elif (reason := reason_to_park(task)) is not None:

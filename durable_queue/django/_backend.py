@@ -27,10 +27,6 @@ class Backend(ConfiguredBackend):
     supports_get_result = True
     supports_priority = True
 
-    def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
-        # With an empty list, Django accepts any `queue_name`.
-        super().__init__(alias, {"QUEUES": [], **params})
-
     def enqueue(self, task: Task, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskResult:
         """Store a task with the open transaction, or at once if there is none."""
         self.validate_task(task)
@@ -42,10 +38,12 @@ class Backend(ConfiguredBackend):
 
     def get_result(self, result_id: str) -> TaskResult:
         """Return the state of a Django task that is stored, or that the open transaction has enqueued."""
-        site, task_id = current_site(), str(result_id)
-        # An id often comes from a URL, and the queue refuses a text that no id could be.
-        is_possible = task_id.isprintable() and task_id.strip() and len(task_id) <= 200
-        record = find_record(site, task_id) if is_possible else None
+        site = current_site()
+        try:
+            record = find_record(site, str(result_id))
+        except ValueError:
+            # An id often comes from a URL, and the queue refuses a text that no id could be.
+            record = None
         if record is None or (task := find_task(record.type)) is None:
             raise TaskResultDoesNotExist(result_id)
         return result_of(record, task, self.alias)

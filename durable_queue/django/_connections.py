@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from typing import Any
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
-from django.db import connections
+from django.db import DatabaseError, connections
 
 from durable_queue import TaskContext
 
@@ -27,20 +27,45 @@ def lending_connections() -> Iterator[None]:
             _lent.pop().dec_thread_sharing()
 
 
+@contextmanager
+def _borrowing(connection: Any) -> Iterator[None]:
+    """Use a test's connection in this thread, and keep a database error from breaking the test's transaction."""
+    savepoint = connection.savepoint() if connection.in_atomic_block else None
+    connections[connection.alias] = connection
+    try:
+        yield
+    finally:
+        del connections[connection.alias]
+        if savepoint is not None:
+            try:
+                connection.savepoint_commit(savepoint)
+            except DatabaseError:
+                connection.set_rollback(False)
+                connection.savepoint_rollback(savepoint)
+
+
+def _bypass_pool(connection: Any) -> None:
+    """Leave Django's pool to the requests. Four long tasks would otherwise take all of its connections."""
+    settings = connection.settings_dict
+    if settings["OPTIONS"].get("pool"):
+        connection.settings_dict = settings | {"OPTIONS": settings["OPTIONS"] | {"pool": False}}
+
+
 class Connections:
     """The middleware that closes the connections of an attempt. Django does that only for requests."""
 
     def __init__(self, _context: TaskContext) -> None:
-        self._borrowed = list(_lent)
+        self._borrowed = ExitStack()
         self._stack = AsyncExitStack()
 
     def __enter__(self) -> None:
-        for connection in self._borrowed:
-            connections[connection.alias] = connection
+        for connection in connections.all():
+            _bypass_pool(connection)
+        for connection in _lent:
+            self._borrowed.enter_context(_borrowing(connection))
 
     def __exit__(self, *_: object) -> None:
-        for connection in self._borrowed:
-            del connections[connection.alias]
+        self._borrowed.close()
         connections.close_all()
 
     async def __aenter__(self) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from importlib import import_module
+from pathlib import Path
 from types import FunctionType
 from typing import Any
 
@@ -28,7 +29,9 @@ def import_tasks_of_apps() -> None:
         try:
             module = import_module(f"{app.name}.tasks")
         except ModuleNotFoundError as error:
-            # An installed app may have such a module for Celery, which this site need not have.
+            # A third party's app may have such a module for Celery, which this site need not have.
+            if {"site-packages", "dist-packages"}.isdisjoint(Path(app.path).parts):
+                raise
             logger.warning("the tasks and schedules in %s.tasks are left out: %s", app.name, error)
             continue
         # By `type`, because `isinstance` would evaluate Django's lazy objects.

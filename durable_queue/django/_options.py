@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeVar, Unpack
 
-from durable_queue import task
 from durable_queue.clock import Duration
 from durable_queue.submission import RegisterOptions
 
@@ -33,17 +32,23 @@ def options(
             ``cache=True``. Its `migrate` gets a dict with the keys ``"args"`` and ``"kwargs"``.
 
     Raises:
-        TypeError: an option is unknown, or the decorator stands above Django's ``@task``.
+        TypeError: an option is unknown, or the decorator is repeated or stands above Django's ``@task``.
         ValueError: `timezone` is given without `cron`.
     """
-    task(**options)  # refuses an unknown option
+    known = {"cron", "every", "timezone", *RegisterOptions.__annotations__}
+    if unknown := options.keys() - known:
+        raise TypeError(f"unexpected option {min(unknown)!r}; known are {', '.join(sorted(known))}")
     if timezone is not None and cron is None:
         raise ValueError("timezone= says how cron= is read; give cron= too, or leave timezone= out")
 
     def decorate(function: _Function) -> _Function:
         if not inspect.isfunction(function):
             raise TypeError("@options takes a function; write @task first, and @options(...) below it")
-        vars(function)["durable_queue_options"] = options_of(function) | options
+        if hasattr(function, "durable_queue_options"):
+            raise TypeError(
+                f"{function.__name__} takes @options once; for a second schedule, write a second task"
+            )
+        vars(function)["durable_queue_options"] = options
         if cron is not None or every is not None:
             path = f"{function.__module__}.{function.__qualname__}"
             schedules[path] = {"cron": cron, "every": every, "timezone": timezone}

@@ -5,8 +5,10 @@ from __future__ import annotations
 import dataclasses
 import json
 import logging
+from contextlib import suppress
 from datetime import datetime
 from functools import cache
+from pkgutil import resolve_name
 from typing import Any
 
 from django.conf import settings
@@ -21,7 +23,7 @@ from durable_queue.submission import EnqueueOptions
 logger = logging.getLogger("durable_queue")
 
 _QUEUE_NAME, _RUN_AFTER = "django.queue_name", "django.run_after"
-"""Keys of a task's metadata. The record itself forgets its time when it starts."""
+"""Keys of a task's metadata. The queue clears the due time when a task starts, so `run_after` is kept here."""
 
 _STATUSES = {
     TaskStatus.RUNNING: TaskResultStatus.RUNNING,
@@ -120,12 +122,23 @@ def _failures_of(record: StoredTask) -> list[TaskFailure]:
     return [*earlier, last]
 
 
+class _Error(TaskError):  # type: ignore[misc]
+    @property
+    def exception_class(self) -> Any:
+        """The class of the error. Django's own property cannot import a nested one, such as ``User.DoesNotExist``."""
+        with suppress(AttributeError, ValueError):
+            found = resolve_name(self.exception_class_path)
+            if isinstance(found, type) and issubclass(found, BaseException):
+                return found
+        return super().exception_class
+
+
 def _error_of(failure: TaskFailure) -> TaskError:
     # A failure without an exception, such as a crash, is named after one of the queue's errors.
     is_ours = hasattr(errors, failure.error_type)
     path = failure.error_class or (
         f"{errors.__name__}.{failure.error_type}" if is_ours else "builtins.Exception"
     )
-    return TaskError(
+    return _Error(
         exception_class_path=path, traceback=failure.stack_trace or f"{failure.error_type}: {failure.error}\n"
     )

@@ -46,6 +46,8 @@ def function_for(
     for name in "limit_by", "cache_by":
         if options.get(name) is not None:
             options[name] = _with_named_arguments(options[name], name, task)
+    if options.get("retries") or options.get("retry_policy"):
+        options["retry_if"] = partial(_may_retry, options.get("retry_if"))
     options |= {"type": path, **overrides}
     is_here = options.get("run_in", "thread") == "thread"
     attempt = partial(_attempt_here, task, alias) if is_here else partial(_attempt_elsewhere, path, alias)
@@ -83,6 +85,10 @@ def _with_named_arguments(function: Callable[..., Any], option: str, task: tasks
     return adapted
 
 
+def _may_retry(retry_if: Callable[[BaseException], bool] | None, error: BaseException) -> bool:
+    return not hasattr(error, "is_about_result") and (retry_if is None or retry_if(error))
+
+
 def _attempt_here(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
     try:
         return _attempt(task, alias, args, kwargs)
@@ -105,15 +111,20 @@ def _attempt(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, An
     task_started.send_robust(type(tasks.task_backends[alias]), task_result=result)
     call = partial(task.func, *_positional(task, tasks.TaskContext(task_result=result), args), **kwargs)
     try:
-        # Not in the queue's event loop. From here, the ORM uses the connections of this thread, which we close.
+        # A coroutine gets a loop of its own, so that the ORM runs in this thread, whose connections we close.
         value = (
             async_to_sync(_until_cancelled)(call, context) if inspect.iscoroutinefunction(call) else call()
         )
     except (SystemExit, KeyboardInterrupt) as error:
-        # These must not end the server's queue. An ordinary error of the same name is stored with the right class.
+        # Django reports these as errors with their class. The queue does so for an ordinary error of the same name.
         kind = type(type(error).__name__, (Exception,), {"__module__": type(error).__module__})
         raise kind(*error.args).with_traceback(error.__traceback__) from error.__context__
-    return as_json(value, task)
+    try:
+        return as_json(value, task)
+    except (TypeError, ValueError) as error:
+        # The work is done. A retry would repeat it, and fail in the same way.
+        vars(error)["is_about_result"] = True
+        raise
 
 
 async def _until_cancelled(call: Callable[[], Any], context: TaskContext) -> Any:
@@ -121,7 +132,8 @@ async def _until_cancelled(call: Callable[[], Any], context: TaskContext) -> Any
     running = asyncio.current_task()
 
     async def cancel_on_request() -> None:
-        await context.wait_cancelled()
+        while not context.cancellation_requested:  # noqa: ASYNC110 - the request is made in another event loop
+            await asyncio.sleep(0.05)
         if running is not None:
             running.cancel()
 

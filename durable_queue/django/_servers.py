@@ -18,16 +18,17 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from django.utils.autoreload import DJANGO_AUTORELOAD_ENV
+from django.utils.autoreload import DJANGO_AUTORELOAD_ENV, file_changed
 
+from durable_queue.django._settings import our_backends
 from durable_queue.django._site import prepare_to_fork
-from durable_queue.django._worker import worker
+from durable_queue.django._worker import STOPPING, worker
 
 logger = logging.getLogger("durable_queue")
 
 _Application = TypeVar("_Application", bound=Callable[..., Any])
 
-_RELOADER_SECONDS = 10.0
+_RELOADER_SECONDS = 10
 """How long the reloader waits for its server after Ctrl+C. The default grace period fits into this."""
 
 
@@ -41,6 +42,7 @@ def with_worker(application: _Application) -> _Application:
         if threading.current_thread() is threading.main_thread():
             # With --noreload, SIGTERM would end the process without its exit handlers.
             signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+        file_changed.connect(_stop_for_reload)
         worker.start()
     if sys.platform != "win32" and "gunicorn" in sys.modules:
         _hook_into_gunicorn()
@@ -162,22 +164,26 @@ def _is_reloader() -> bool:
     )
 
 
+def _stop_for_reload(file_path: Path, **_: object) -> None:
+    """Skip the grace period after an edit, because the server would answer with the old code meanwhile."""
+    if file_path.suffix == ".py":
+        worker.stop(at_once=True)
+
+
 def make_reloader_patient() -> None:
     """Keep the reloader of ``runserver`` from killing the server a quarter of a second after Ctrl+C.
 
     The server gets the same Ctrl+C, and the reloader ends when the server has ended. A second Ctrl+C ends both at once.
     """
-
-    def put_off(number: int, _frame: object) -> None:
-        signal.signal(number, signal.default_int_handler)
-        timer = threading.Timer(_RELOADER_SECONDS, os.kill, [os.getpid(), number])
-        timer.daemon = True
-        timer.start()
-
     # On Windows, Ctrl+C does not interrupt the reloader's wait for the server.
-    if (
-        sys.platform != "win32"
-        and _is_reloader()
-        and signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    ):
+    if sys.platform == "win32":
+        return
+
+    def put_off(*_: object) -> None:
+        for number in signal.SIGINT, signal.SIGCHLD, signal.SIGALRM:
+            signal.signal(number, signal.default_int_handler)
+        signal.alarm(_RELOADER_SECONDS)
+        sys.stderr.write(f"\n{STOPPING}\n")
+
+    if _is_reloader() and our_backends() and signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, put_off)

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.tasks import task_backends
 from django.tasks.backends.base import BaseTaskBackend
+from django.tasks.exceptions import InvalidTaskBackend
 
 from durable_queue import BlockingQueue, DurableQueue, QueueStorage
 from durable_queue.transactional import Enqueuer
@@ -39,12 +41,26 @@ _ONLY_FOR_PSYCOPG = {"context", "cursor_factory", "prepare_threshold"}
 
 
 class ConfiguredBackend(BaseTaskBackend):  # type: ignore[misc]
-    """The base of `Backend`, by which the modules below that class find it among Django's backends."""
+    """The base of `Backend`, by which this module recognises it. Importing `Backend` here would be circular."""
+
+    def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
+        if unknown := params.keys() - {"BACKEND", "OPTIONS", "QUEUES"}:
+            raise ImproperlyConfigured(
+                f"TASKS[{alias!r}] has the unknown key {min(unknown)!r}; write options as in "
+                '"OPTIONS": {"max_concurrent_tasks": 8}'
+            )
+        # With an empty list, Django accepts any `queue_name`.
+        super().__init__(alias, {"QUEUES": [], **params})
 
 
 def our_backends() -> list[ConfiguredBackend]:
     """Return the entries of ``TASKS`` that use the queue."""
-    return [backend for backend in task_backends.all() if isinstance(backend, ConfiguredBackend)]
+    backends = []
+    for alias in task_backends:
+        # Django reports an entry that cannot be imported to those who use it.
+        with suppress(InvalidTaskBackend):
+            backends.append(task_backends[alias])
+    return [backend for backend in backends if isinstance(backend, ConfiguredBackend)]
 
 
 class Settings:

@@ -27,13 +27,15 @@ from durable_queue.django._settings import Settings
 _IN_TESTS = {"run_in": "thread", "rate_limit": None, "limit_by": None}
 """The options that every task has in tests. Another process would use the real database, and no test wants to wait."""
 
+_DJANGO_COMMANDS = ("manage.py", "django-admin*", "django/__main__.py")
+
 
 def is_testing() -> bool:
     """Whether this process is a test runner."""
     # Django has no public fact for this. The first sign holds for any runner, but only once the apps are loaded.
     return (
         hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
-        or (sys.argv[1:2] == ["test"] and Path(sys.argv[0]).stem in ("manage", "django-admin", "__main__"))
+        or (sys.argv[1:2] == ["test"] and any(map(Path(sys.argv[0]).match, _DJANGO_COMMANDS)))
         or ("PYTEST_VERSION" in os.environ and "pytest" in sys.modules)
     )
 
@@ -81,10 +83,13 @@ class Site:
         return self._storage.identity is not None
 
     def can_serve(self) -> bool:
-        """Whether the queue is still the right one. After a fork, it is so only if it had not been opened."""
+        """Whether the queue is still the right one. A forked child adopts a queue that was never opened."""
         if not (self.was_opened or self.is_for_test):
             self._process = os.getpid()
-        return (self._process, self._test) == (os.getpid(), _current_test()) and not self.queue.is_closed
+        test = _current_test()
+        # A test that clears the environment hides its id.
+        is_same_test = test == self._test or (self.is_for_test and test == "")
+        return is_same_test and self._process == os.getpid() and not self.queue.is_closed
 
     def end(self) -> None:
         """Close the queue, unless it belongs to the process that this one was forked from."""
@@ -94,7 +99,13 @@ class Site:
     def register_own_functions(self) -> None:
         """Register the functions with the queue's own ``@task`` that have been found since the last call."""
         for function in own_functions[self._own_registered :]:
-            self.queue.register(function, **options_of(function) | self._overrides)
+            try:
+                self.queue.register(function, **options_of(function) | self._overrides)
+            except DuplicateTaskTypeError:
+                raise ImproperlyConfigured(
+                    f"{function.__module__}.{function.__name__} would be stored under the same name as another "
+                    'function; rename it, or write @task(type="...")'
+                ) from None
             self._own_registered += 1
 
     def function_of(self, task: Task) -> TaskFunction[..., Any, Any]:
@@ -103,7 +114,7 @@ class Site:
         if (function := self._function_at(path)) is None:
             raise InvalidTask(
                 f"a worker would find no task at {path}; write @task directly above a function at the top level of "
-                "a module"
+                "a module, and do not replace it there, as a mock does"
             )
         if path not in self._registered:
             # Another thread may have registered the same function, or the queue itself for a stored task.

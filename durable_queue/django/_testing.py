@@ -14,8 +14,12 @@ from durable_queue.django._connections import lending_connections
 from durable_queue.django._signals import announce, subscribe
 from durable_queue.django._site import Site, current_site
 from durable_queue.django._transactions import get_queue, is_only_in_test_case
+from durable_queue.tasks import ACTIVE_STATUSES
 
 logger = logging.getLogger("durable_queue")
+
+_MOST_ROUNDS = 1000
+"""How long a chain of retries, or of tasks that enqueue each other, may be."""
 
 
 class run_tasks:  # noqa: N801 - it is used like a function, as Django's `override_settings` is
@@ -28,7 +32,7 @@ class run_tasks:  # noqa: N801 - it is used like a function, as Django's `overri
     In an ``async`` test, write ``async with run_tasks():``.
 
     Raises:
-        QueueStateError: the process is not a test runner.
+        QueueStateError: the process is not a test runner, or the tasks do not come to an end.
     """
 
     @async_unsafe("in an async test, write `async with run_tasks():`")  # type: ignore[untyped-decorator]
@@ -45,8 +49,13 @@ class run_tasks:  # noqa: N801 - it is used like a function, as Django's `overri
         site = current_site()
         with lending_connections():
             self._commit()
-            while _run_ready_tasks(site) | self._commit():
-                pass
+            for _round in range(_MOST_ROUNDS):
+                if not _run_ready_tasks(site) | self._commit():
+                    return
+        names = {record.type for record in site.queue.get_tasks(status=ACTIVE_STATUSES)}
+        raise QueueStateError(
+            f"these tasks keep enqueueing or retrying, and would never end: {', '.join(sorted(names))}"
+        )
 
     async def __aenter__(self) -> None:
         await sync_to_async(self.__enter__)()

@@ -30,7 +30,7 @@ _T = TypeVar("_T")
 
 
 class Enqueued:
-    """A validated call. Calling the object stores it, unless the queue has it already.
+    """A validated call. The object is also the ``on_commit`` callback that stores it.
 
     Attributes:
         draft: the record that it will have.
@@ -41,6 +41,7 @@ class Enqueued:
         self._submission = submission
         # What `setUpTestData` has enqueued is stored once for each test.
         self._stored_in: Site | None = None
+        self._error: Exception | None = None
         self.draft = submission.drafts[0]
         self.task_id = None if self.draft.deduplication_key else self.draft.id
 
@@ -51,13 +52,30 @@ class Enqueued:
         with transaction.atomic(connection.alias, savepoint=False), connection.wrap_database_errors:
             self.task_id = str(site.settings.make_enqueuer(site.queue).store(self._submission))
 
-    def __call__(self) -> None:
+    def store(self) -> None:
+        """Store it through the queue, unless the queue has it already."""
         site = current_site()
         if not (site.is_in_database or self._stored_in is site):
             self.task_id = site.queue.call(Submitter(site.queue.asynchronous).store(self._submission))
             self._stored_in = site
         if settings.DEBUG and not (site.is_for_test or worker.has_started):
             _warn_if_nobody_works(site)
+
+    def __call__(self) -> None:
+        try:
+            self.store()
+        except Exception as error:
+            logger.exception(
+                "task %r of type %r is lost: it was not stored after its commit",
+                self.draft.id,
+                self.draft.type,
+            )
+            self._error = error
+
+    def raise_if_lost(self) -> None:
+        """Raise the error that has kept it from being stored after the commit."""
+        if self._error is not None:
+            raise self._error
 
 
 @async_unsafe(
@@ -72,14 +90,16 @@ def submit(site: Site, call: Call[Any], options: EnqueueOptions) -> Enqueued:
     if connection.in_atomic_block:
         connection.on_commit(enqueued)
         if not site.is_for_test:
-            # Ours go first, because Django drops the remaining callbacks if one raises. Its test tools need the order.
+            # Django drops the remaining callbacks if one raises. So all tasks are stored first, and errors come later.
+            # Tests keep the order, because `captureOnCommitCallbacks` finds new callbacks by their position.
             callbacks = connection.run_on_commit
             insort(callbacks, callbacks.pop(), key=lambda entry: not isinstance(entry[1], Enqueued))
+            connection.on_commit(enqueued.raise_if_lost)
     elif site.is_in_database or connection.connection is None or connection.autocommit:
-        enqueued()
+        enqueued.store()
     else:
         raise transaction.TransactionManagementError(
-            "without autocommit, Django does not tell the queue of a commit; use transaction.atomic() instead"
+            "without autocommit, Django does not tell the queue of a commit; turn it on, and use transaction.atomic()"
         )
     return enqueued
 
@@ -149,6 +169,6 @@ def get_queue() -> BlockingQueue:
     """
     site = current_site()
     if site.is_for_test and is_only_in_test_case(connections[site.settings.database]):
-        for store in _uncommitted(site):
-            store()
+        for enqueued in _uncommitted(site):
+            enqueued.store()
     return site.queue

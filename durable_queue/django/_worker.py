@@ -1,7 +1,7 @@
 """The worker: a thread that keeps the site's queue started, until the process ends.
 
 Every process of a site has a worker, and the queue lets one of them be the consumer. The queue starts paused. When it
-has become the consumer, the worker stores the schedules and then resumes it. So the schedules are always those of the
+has become the consumer, the worker stores the schedules and then resumes it. So the schedules are those of the
 code that runs the tasks, also while old and new processes overlap in a deployment.
 """
 
@@ -22,6 +22,8 @@ from durable_queue.django._signals import announce, subscribe
 from durable_queue.django._site import Site, current_site, is_testing
 
 logger = logging.getLogger("durable_queue")
+
+STOPPING = "Stopping when the running tasks have finished. A second Ctrl+C stops at once."
 
 _POLL_SECONDS = 0.25
 """How often the worker checks whether its queue has become the consumer. No event tells of that."""
@@ -55,11 +57,13 @@ class Worker:
                 threading._register_atexit(self.stop)  # type: ignore[attr-defined]  # noqa: SLF001
             self.has_started = True
 
-    def stop(self) -> None:
-        """Give the running tasks their grace period. The queue stays open, because a last request may enqueue."""
+    def stop(self, *, at_once: bool = False) -> None:
+        """Stop after the grace period, or at once. The queue stays open, because a last request may enqueue."""
         thread, self._thread = self._thread, None
         if thread is not None:
-            thread.stop()
+            # A second Ctrl+C ends the wait.
+            with suppress(KeyboardInterrupt):
+                thread.stop(at_once=at_once)
 
 
 class _WorkerThread:
@@ -68,20 +72,19 @@ class _WorkerThread:
         self._is_stopping = False
         self._stopped = threading.Event()
         self._needs_resume = False
-        self._scheduled: list[str] = []
+        self._scheduled: list[str] | None = None
         self._last_error = ""
         self._thread = threading.Thread(target=self._run, name="durable_queue worker", daemon=True)
         self._thread.start()
 
-    def stop(self) -> None:
+    def stop(self, *, at_once: bool) -> None:
         # A forked child has the parent's exit handlers, and none of its threads.
         if not self._thread.is_alive():
             return
         self._is_stopping = True
-        for task_id in self._site.queue.stop(grace=self._site.settings.queue_options["stop_grace"]):
-            logger.warning(
-                "task %r is interrupted by the stop; a longer stop_grace would let it finish", task_id
-            )
+        grace = 0 if at_once else self._site.settings.queue_options["stop_grace"]
+        for task_id in self._site.queue.stop(grace=grace):
+            logger.warning("task %r is interrupted by the stop", task_id)
         self._stopped.set()
         self._thread.join(_LAST_SECONDS)
 
@@ -113,9 +116,11 @@ class _WorkerThread:
             queue.start(paused=True)
             self._needs_resume = True
         if self._is_stopping or queue.run_state not in (RunState.PAUSED, RunState.RUNNING):
+            # Another consumer may change the schedules meanwhile.
+            self._scheduled = None
             return
         # A module that is imported late may declare a schedule too.
-        if self._needs_resume or len(self._scheduled) < len(schedules):
+        if self._needs_resume or self._scheduled is None or len(self._scheduled) < len(schedules):
             self._scheduled = store_schedules(self._site)
         if self._needs_resume:
             queue.resume()

@@ -10,7 +10,7 @@ import pytest
 from durable_queue import TaskStatus
 from tests.django_backend.project import SERVERS
 from tests.postgres.server import Server
-from tests.waiting import until
+from tests.waiting import DEADLINE, until
 from tests.web_frameworks.server import edit
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the servers and their signals need Linux")
@@ -66,6 +66,36 @@ def test_a_task_that_outlasts_the_grace_runs_again_and_does_not_count_as_a_crash
 
     assert f"task {task_id!r} is interrupted by the stop" in project.log()
     assert project.queue.get_task(task_id).interruptions == 0
+
+
+def test_an_edit_and_a_second_ctrl_c_do_not_wait_for_a_task(project):
+    project.configure("OPTIONS['stop_grace'] = 600")
+    project.shell("jobs.hang.enqueue()")
+
+    def edit_and_look():
+        # The reloader misses an edit before its first look at the file.
+        (project.folder / "shop/views.py").touch()
+        return "changed, reloading" in project.log()
+
+    with project.serve("runserver") as server:
+        started(project, 1)
+        until(edit_and_look)
+        started(project, 2)
+        os.killpg(server.process.pid, signal.SIGINT)
+        until(lambda: "A second Ctrl+C" in project.log())
+
+        assert server.stop(by_ctrl_c=True) == 0
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_long_tasks_leave_the_pool_of_connections_to_the_requests(project):
+    project.configure("DATABASES['default']['OPTIONS']['pool'] = True")
+    project.shell("for _ in range(4): jobs.hang.enqueue()")
+    with project.serve("uvicorn") as server:
+        started(project, 4)
+        until(server.answers)
+
+        assert server.request("/sign-up", name="ada", email="ada@example.com") == 201
 
 
 def test_a_site_that_boots_while_postgres_is_down_runs_its_tasks_later(project):
@@ -128,6 +158,6 @@ def test_an_application_keeps_its_own_lifespan(project):
 def test_a_wrong_option_keeps_the_server_from_starting(project, name):
     project.configure("OPTIONS['slots'] = 8")
     with project.serve(name) as server:
-        assert server.process.wait() != 0
+        assert server.process.wait(DEADLINE) != 0
 
     assert "TASKS has the unknown option 'slots'" in project.log()

@@ -24,6 +24,7 @@ def test_a_right_site_passes_its_checks_and_migrate_makes_its_file(project):
         ("OPTIONS['max_concurrent_tasks'] = 0", "E001) max_concurrent_tasks must be"),
         ("OPTIONS['dsn'] = 'dbname=shop'", "E001) the option 'dsn' of TASKS needs"),
         ("OPTIONS.update(shared=True, path='a.db')", "E001) the option 'shared' of TASKS needs"),
+        ("TASKS['default']['path'] = 'a.db'", "has the unknown key 'path'"),
         ("del BASE_DIR", "E001) the queue needs a file"),
         (
             "OPTIONS['shared'] = True; DATABASES['default']['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}",
@@ -73,12 +74,42 @@ def test_with_another_backend_the_options_and_the_worker_do_nothing(project):
     assert list(project.folder.glob("queue.*")) == []
 
 
-def test_an_app_with_tasks_for_a_missing_library_is_left_out(project):
-    (project.folder / "blog").mkdir()
-    project.append("blog/tasks.py", "import not_installed")
-    project.configure("INSTALLED_APPS += ['blog']")
+@pytest.mark.parametrize(("folder", "status"), [("site-packages", 0), ("apps", 1)])
+def test_only_the_tasks_of_a_third_party_may_lack_a_library(project, folder, status):
+    (project.folder / folder / "blog").mkdir(parents=True)
+    project.append(f"{folder}/blog/tasks.py", "import not_installed")
+    project.configure(f"import sys; sys.path.append({folder!r}); INSTALLED_APPS += ['blog']")
 
-    assert "blog.tasks are left out: No module named 'not_installed'" in project.manage("check").stderr
+    assert "No module named 'not_installed'" in project.manage("check", status=status).stderr
+
+
+def test_two_own_functions_with_one_name_are_refused(project):
+    project.append("mysite/tasks.py", "import durable_queue\n@durable_queue.task\ndef report(): pass")
+    project.configure("INSTALLED_APPS += ['mysite']")
+
+    assert (
+        "mysite.tasks.report would be stored under the same name" in project.manage("check", status=1).stderr
+    )
+
+
+@pytest.mark.parametrize("database", ["postgres"])
+def test_the_queue_follows_the_database_that_is_named_and_may_have_its_own_address(project, postgres):
+    project.configure(f"""
+        DATABASES["shop"] = DATABASES["default"]
+        DATABASES["default"] = dict(ENGINE="django.db.backends.sqlite3", NAME="db.sqlite3")
+        OPTIONS["database"] = "shop"
+        OPTIONS["dsn"] = {postgres.dsn_of(database="")!r} + DATABASES["shop"]["NAME"] + "?application_name=direct"
+    """)
+    project.shell("""
+        from django.db import connections
+        for alias in "default", "shop":
+            with transaction.atomic(alias):
+                jobs.echo.enqueue(alias).refresh()
+                transaction.set_rollback(True, alias)
+        assert ("direct",) in connections["shop"].cursor().execute("SELECT application_name FROM pg_stat_activity")
+    """)
+
+    assert [record.payload["args"] for record in project.queue.get_tasks()] == [["default"]]
 
 
 @pytest.mark.parametrize("database", ["postgres"])

@@ -46,6 +46,22 @@ def test_a_task_is_stored_with_its_transaction_and_keeps_its_id_and_time(project
     assert stored(project) == ["alone", "first", "second"]
 
 
+def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project, database):
+    done = project.shell(
+        """
+        with transaction.atomic():
+            enqueue(tasks.count_users.bind(), depends_on=["purged"])
+            jobs.echo.enqueue("later")
+        """,
+        status=1,
+    )
+
+    is_committed = database == "file"
+    assert "no task with id 'purged'" in done.stderr.splitlines()[-1]
+    assert stored(project) == (["later"] if is_committed else [])
+    assert ("of type 'count_users' is lost" in done.stderr) is is_committed
+
+
 def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(project, database):
     done = project.shell(
         """
@@ -59,7 +75,7 @@ def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(
     )
 
     assert stored(project) == ([] if database == "file" else ["committed"])
-    assert ("use transaction.atomic() instead" in done.stderr) is (database == "file")
+    assert ("turn it on" in done.stderr) is (database == "file")
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the server needs Linux")

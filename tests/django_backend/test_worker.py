@@ -107,6 +107,8 @@ def test_the_stored_schedules_follow_the_code(project):
     for module in "views", "jobs":
         project.append(f"shop/{module}.py", f"{imports}@task\n@options(every=0.2)\ndef tick(): pass")
     project.append("shop/tasks.py", "@durable_queue.task\n@options(every=3600)\ndef tidy(): pass")
+    # The checks do not see this module, and its mistake must not stop the other tasks.
+    project.append("shop/jobs.py", "@task\n@options(cron='0 3 * * *', timezone='Nowhere')\ndef lost(): pass")
     project.shell(
         "get_queue().schedule('by hand', tasks.count_users.bind(), every=3600); jobs.echo.enqueue()"
     )
@@ -132,6 +134,7 @@ def test_the_stored_schedules_follow_the_code(project):
     assert schedules().keys() == {"by hand", "tasks.sweep", "tasks.tidy", "jobs.tick"}
     assert schedules()["tasks.tidy"] == before["tasks.tidy"]
     assert runs("views") == of_views
+    assert "the schedule of shop.jobs.lost could not be updated" in project.log()
 
 
 def test_in_development_an_enqueue_warns_once_if_no_worker_runs(project):

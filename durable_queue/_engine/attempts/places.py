@@ -9,7 +9,7 @@ from functools import partial
 from types import CodeType
 from typing import Any
 
-_OURS = ("durable_queue._engine.", "durable_queue._runners.")
+_OURS = ("durable_queue._engine.", "durable_queue._runners.", "durable_queue.django.")
 
 
 def place_of(error: BaseException, handler: Callable[..., Any] | None) -> str | None:

@@ -79,7 +79,7 @@ class Claimer:
             keyed=parts.keyed.claims(tx, limits) if limits and parts.keyed.types else None,
             without=parts.failed.claims if parts.failed.waiting else (),
             successors=self._successors,
-            stops_at=None if parts.resolver is None else parts.resolver.begin,
+            begin_resolving=None if parts.resolver is None else parts.resolver.begin,
         )
         if limits is not None:
             parts.limiter.remember(limits)

@@ -69,7 +69,9 @@ class Resolver:
             function = await self._threads.run(partial(self._resolve_type, name))
             if function is not None and name not in self._registry.types:
                 self._register(function, type=name)
-        except (Exception, SystemExit):
+        except asyncio.CancelledError:
+            raise
+        except BaseException:
             # A module may call `sys.exit` while it is imported, which must not end the queue.
             logger.exception(
                 "the type %r could not be resolved", name, extra={"task_id": None, "task_type": name}

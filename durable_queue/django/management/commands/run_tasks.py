@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import signal
 import threading
-from contextlib import suppress
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import BaseCommand, CommandError
 
 from durable_queue.django._site import current_site
-from durable_queue.django._worker import worker
+from durable_queue.django._worker import STOPPING, worker
 
 
 class Command(BaseCommand):  # type: ignore[misc]
@@ -35,6 +34,5 @@ class Command(BaseCommand):  # type: ignore[misc]
                 # On Windows, Ctrl+C does not interrupt a wait.
                 threading.Event().wait(0.25)
         except KeyboardInterrupt:
-            with suppress(KeyboardInterrupt):
-                self.stdout.write("Waiting for the running tasks. A second Ctrl+C ends the wait.")
-                worker.stop()
+            self.stdout.write(STOPPING)
+            worker.stop()

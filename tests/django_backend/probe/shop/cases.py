@@ -1,10 +1,12 @@
 """Tests of a site, which Django's runner and pytest-django run."""
 
 import os
+import threading
 from datetime import datetime, timedelta
+from unittest import mock
+from wsgiref.util import setup_testing_defaults
 
-import mysite.asgi
-import mysite.wsgi  # noqa: F401 - neither may start a worker
+import mysite.wsgi
 from django.contrib.auth.models import User
 from django.core import mail
 from django.core.exceptions import SynchronousOnlyOperation
@@ -17,7 +19,7 @@ from django.utils.safestring import mark_safe
 from freezegun import freeze_time
 from shop import jobs, tasks
 
-from durable_queue import FakeQueueClock, RunState, TaskCancelledError, TaskTimeoutError
+from durable_queue import FakeQueueClock, QueueStateError, RunState, TaskCancelledError, TaskTimeoutError
 from durable_queue.django import Backend, enqueue, get_queue, options, run_tasks
 
 
@@ -130,6 +132,23 @@ class Results(SimpleTestCase):
         with with_backend(OPTIONS={"clock": (clock := FakeQueueClock())}):
             self.assertEqual(finished(jobs.order, failures=1).finished_at, clock.now())
 
+    def test_a_request_starts_no_worker(self):
+        setup_testing_defaults(request := {"HTTP_HOST": "testserver"})
+        with mock.patch("django.core.signals.request_started.send"):
+            mysite.wsgi.application(request, lambda *_: None)
+        self.assertNotIn("durable_queue worker", [thread.name for thread in threading.enumerate()])
+
+    def test_the_queue_outlasts_an_empty_environment(self):
+        result = jobs.echo.enqueue()
+        with mock.patch.dict(os.environ, clear=True):
+            self.assertEqual(jobs.echo.get_result(result.id), result)
+
+    def test_a_function_that_is_registered_by_hand_gets_no_process(self):
+        get_queue().register(tasks.count_users_elsewhere, replace=True)
+        with run_tasks():
+            task_id = enqueue(tasks.count_users_elsewhere.bind())
+        self.assertIn("would use the real database", get_queue().get_task(task_id).last_failure.error)
+
     def test_no_rate_limit_applies(self):
         self.assertEqual([finished(jobs.fetch, page).status for page in (1, 2)], ["SUCCESSFUL"] * 2)
 
@@ -146,6 +165,18 @@ class Mistakes(TestCase):
         self.assertRaisesMessage(TypeError, "unexpected option 'retry'", options, retry=3)
         self.assertRaisesMessage(TypeError, "write @task first", options(retries=3), jobs.echo)
         self.assertRaisesMessage(ValueError, "give cron= too", options, every=60, timezone="UTC")
+
+    def test_a_second_options_is_refused(self):
+        self.assertRaisesMessage(
+            TypeError, "takes @options once", options(every=1), tasks.clear_sessions.func
+        )
+
+    def test_tasks_without_an_end_are_named(self):
+        with mock.patch("durable_queue.django._testing._MOST_ROUNDS", 3):
+            self.assertRaisesMessage(QueueStateError, "never end: shop.jobs.repeat", finished, jobs.repeat)
+
+    def test_a_missing_row_has_its_class(self):
+        self.assertIs(finished(tasks.welcome, 404).errors[0].exception_class, User.DoesNotExist)
 
     def test_queues_limits_the_names(self):
         task = jobs.echo.using(queue_name="mail")
@@ -203,6 +234,10 @@ class WithRows:
         for text, name in ("1", "ada"), ("2", "ada"), ("3", "bo"):
             finished(jobs.add_user_once, text, name=name)
         self.assertEqual(names(), ["ada1", "bo3"])
+
+    def test_a_database_error_fails_only_its_task(self):
+        statuses = [finished(jobs.add_user, name).status for name in ("ada", "ada", "bo")]
+        self.assertEqual((statuses, names()), (["SUCCESSFUL", "FAILED", "SUCCESSFUL"], ["ada", "bo"]))
 
     def test_keys_hold(self):
         call = tasks.count_users.bind

@@ -23,8 +23,6 @@ def note(file, line):
 
 class Mailer(BaseEmailBackend):
     def send_messages(self, messages):
-        if Path("mail-is-down").exists():
-            raise ConnectionError("the mail server is down")
         for message in messages:
             note("mails", *message.to)
 
@@ -46,6 +44,7 @@ def work_until_stop():
 
 @task
 def hang():
+    User.objects.count()
     note("started", os.getpid())
     time.sleep(600)
 
@@ -59,6 +58,11 @@ def echo(*args: int, **kwargs: int) -> None:
 @task
 def add_user(name):
     User.objects.create(username=name)
+
+
+@task
+def repeat():
+    repeat.enqueue()
 
 
 @task
@@ -97,6 +101,7 @@ def leave(how):
 
 
 @task
+@options(retries=2)
 def return_object():
     return object()
 
@@ -104,7 +109,7 @@ def return_object():
 @task
 @options(rate_limit=RateLimit(1, per=3600), limit_by=lambda host: host)
 def fetch(page, host="a"):
-    note("fetched", f"{host}{page}")
+    return f"{host}/{page}"
 
 
 @task
@@ -124,7 +129,7 @@ def count_elsewhere(error=None):
 
 
 def plain():
-    note("called", "plain")
+    pass
 
 
 renamed = task(plain)
