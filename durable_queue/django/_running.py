@@ -10,6 +10,7 @@ import asyncio
 import inspect
 from collections.abc import Callable
 from functools import partial
+from pkgutil import resolve_name
 from types import TracebackType
 from typing import Any, cast
 
@@ -50,7 +51,7 @@ def function_for(
         options["retry_if"] = partial(_may_retry, options.get("retry_if"))
     options |= {"type": path, **overrides}
     is_here = options.get("run_in", "thread") == "thread"
-    attempt = partial(_attempt_here, task, alias) if is_here else partial(_attempt_elsewhere, path, alias)
+    attempt = partial(_handler, path, alias, is_here)
     return cast("TaskFunction[..., Any, Any]", durable_queue.task(attempt, **options))
 
 
@@ -89,23 +90,24 @@ def _may_retry(retry_if: Callable[[BaseException], bool] | None, error: BaseExce
     return not hasattr(error, "is_about_result") and (retry_if is None or retry_if(error))
 
 
-def _attempt_here(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+def _handler(path: str, alias: str, is_here: bool, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    # Called by its name. The cache follows all that a handler refers to, and would search Django for two seconds.
+    return resolve_name(f"{__name__}:_attempt")(path, alias, is_here, args, kwargs)
+
+
+def _attempt(path: str, alias: str, is_here: bool, args: list[Any], kwargs: dict[str, Any]) -> Any:
+    if (task := find_task(path)) is None:
+        raise ImportError(f"the Django task at {path} has been removed or replaced since the worker found it")
     try:
-        return _attempt(task, alias, args, kwargs)
+        return _call(task, alias, args, kwargs)
     except Exception as error:
-        # With the traceback as it is here, before the queue's frames are added.
-        raised[TaskContext.current().task_id] = error, error.__traceback__
+        if is_here:
+            # With the traceback as it is here, before the queue's frames are added.
+            raised[TaskContext.current().task_id] = error, error.__traceback__
         raise
 
 
-def _attempt_elsewhere(path: str, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
-    # By its path, because Django 6.0 cannot pickle a task.
-    if (task := find_task(path)) is None:
-        raise ImportError(f"a new process has found no Django task at {path}; restart the worker")
-    return _attempt(task, alias, args, kwargs)
-
-
-def _attempt(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
+def _call(task: tasks.Task, alias: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
     context = TaskContext.current()
     result = result_of(context.record, task, alias)
     task_started.send_robust(type(tasks.task_backends[alias]), task_result=result)

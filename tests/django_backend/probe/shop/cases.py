@@ -239,6 +239,11 @@ class WithRows:
         statuses = [finished(jobs.add_user, name).status for name in ("ada", "ada", "bo")]
         self.assertEqual((statuses, names()), (["SUCCESSFUL", "FAILED", "SUCCESSFUL"], ["ada", "bo"]))
 
+    def test_a_call_is_cached_by_its_arguments_without_a_warning(self):
+        with self.assertNoLogs("durable_queue", "WARNING"):
+            statuses = {finished(jobs.add_cached_user, name).status for name in ("ada", "ada", "bo")}
+        self.assertEqual((statuses, names()), ({"SUCCESSFUL"}, ["ada", "bo"]))
+
     def test_keys_hold(self):
         call = tasks.count_users.bind
         with transaction.atomic():

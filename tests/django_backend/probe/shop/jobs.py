@@ -119,6 +119,12 @@ def add_user_once(text, name):
 
 
 @task
+@options(cache="arguments")
+def add_cached_user(name):
+    User.objects.create(username=name)
+
+
+@task
 @options(run_in="process")
 def count_elsewhere(error=None):
     if error == "exit":
