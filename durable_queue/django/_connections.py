@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from typing import Any
@@ -10,6 +11,8 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import DatabaseError, connections
 
 from durable_queue import TaskContext
+
+logger = logging.getLogger("durable_queue")
 
 _lent: list[Any] = []
 
@@ -30,18 +33,37 @@ def lending_connections() -> Iterator[None]:
 @contextmanager
 def _borrowing(connection: Any) -> Iterator[None]:
     """Use a test's connection in this thread, and keep a database error from breaking the test's transaction."""
-    savepoint = connection.savepoint() if connection.in_atomic_block else None
+    with _uncounted(connection):
+        savepoint = connection.savepoint() if connection.in_atomic_block else None
     connections[connection.alias] = connection
     try:
         yield
     finally:
         del connections[connection.alias]
         if savepoint is not None:
-            try:
-                connection.savepoint_commit(savepoint)
-            except DatabaseError:
-                connection.set_rollback(False)
-                connection.savepoint_rollback(savepoint)
+            with _uncounted(connection):
+                _end_savepoint(connection, savepoint)
+
+
+def _end_savepoint(connection: Any, savepoint: str) -> None:
+    try:
+        connection.savepoint_commit(savepoint)
+    except DatabaseError:
+        connection.set_rollback(False)
+        connection.savepoint_rollback(savepoint)
+        logger.warning(
+            "the writes of a task are rolled back, because a database error has broken the test's transaction; "
+            "to keep them, put transaction.atomic() around the query that fails, or use a TransactionTestCase"
+        )
+
+
+@contextmanager
+def _uncounted(connection: Any) -> Iterator[None]:
+    """Hide our own queries from ``assertNumQueries``."""
+    before = len(connection.queries_log)
+    yield
+    while len(connection.queries_log) > before:
+        connection.queries_log.pop()
 
 
 def _bypass_pool(connection: Any) -> None:
@@ -54,7 +76,7 @@ def _bypass_pool(connection: Any) -> None:
 class Connections:
     """The middleware that closes the connections of an attempt. Django does that only for requests."""
 
-    def __init__(self, _context: TaskContext) -> None:
+    def __init__(self, _context: TaskContext | None = None) -> None:
         self._borrowed = ExitStack()
         self._stack = AsyncExitStack()
 

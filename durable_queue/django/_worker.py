@@ -12,9 +12,8 @@ import threading
 from collections.abc import Iterable
 from contextlib import suppress
 
-from django.db import connections
-
 from durable_queue import QueueClosedError, QueueEvent, RunState, StorageError
+from durable_queue.django._connections import Connections
 from durable_queue.django._options import schedules
 from durable_queue.django._schedules import store_schedules
 from durable_queue.django._settings import our_backends
@@ -129,11 +128,11 @@ class _WorkerThread:
     def _announce(self, events: Iterable[QueueEvent]) -> None:
         for event in events:
             try:
-                announce(self._site, event)
+                # The receivers may use the database, as a task does.
+                with Connections():
+                    announce(self._site, event)
             except Exception:
                 logger.exception("task_finished could not be sent for %r", event)
-        # The receivers may have used the database.
-        connections.close_all()
 
     def _report(self, error: Exception) -> None:
         if str(error) != self._last_error and not self._is_stopping:

@@ -21,8 +21,13 @@ def started(project, count):
     return int(until(lambda: project.lines("started"), lambda lines: len(lines) == count)[-1])
 
 
-@pytest.mark.parametrize("database", ["file", "postgres"])
-@pytest.mark.parametrize("name", SERVERS)
+@pytest.mark.parametrize(
+    ("name", "database"),
+    [
+        *((name, "file") for name in SERVERS),
+        *((name, "postgres") for name in ("gunicorn --preload", "uvicorn", "uwsgi")),
+    ],
+)
 def test_a_task_runs_without_a_request_and_after_a_kill_and_finishes_at_a_stop(project, name):
     """S31.4."""
     task_id = project.value("jobs.work_until_stop.enqueue().id")

@@ -61,7 +61,7 @@ def test_a_process_of_the_pool_has_django(project):
 
 @pytest.mark.parametrize("database", ["postgres"])
 def test_tasks_and_receivers_leave_no_connection_open_and_a_failure_is_logged(project, postgres):
-    project.configure("DEBUG = False; DATABASES['default']['CONN_MAX_AGE'] = None")
+    project.configure("DEBUG = False; DATABASES['default']['OPTIONS']['pool'] = True")
     project.append(
         "shop/tasks.py",
         """

@@ -62,7 +62,7 @@ class Claimer:
         if (free_slots := self.free_slots(len(batch.attempts))) <= 0:
             return
         if parts.resolver is not None and parts.resolver.is_busy:
-            # The resolver wakes the worker when it has its answer.
+            # If the answer came during a search, that would miss the new type's limits. The answer wakes the worker.
             parts.timers.nothing_is_ready(tx.now)
             return
         if parts.services.cache.is_used and await self._complete_hits(tx):

@@ -3,7 +3,7 @@
 import os
 import threading
 from datetime import datetime, timedelta
-from unittest import mock
+from unittest import mock, skipIf
 from wsgiref.util import setup_testing_defaults
 
 import mysite.wsgi
@@ -118,6 +118,7 @@ class Results(SimpleTestCase):
             get_queue().reschedule(result.id, delay=0, priority=5000)
         self.assertEqual(jobs.echo.get_result(result.id).status, "SUCCESSFUL")
 
+    @skipIf(os.name == "nt", "Django cannot set the time zone of the process")
     @override_settings(USE_TZ=False)
     def test_without_time_zones_times_are_local(self):
         result = jobs.echo.using(run_after=datetime.fromisoformat("2100-01-01 09:00")).enqueue()
@@ -174,6 +175,13 @@ class Mistakes(TestCase):
     def test_tasks_without_an_end_are_named(self):
         with mock.patch("durable_queue.django._testing._MOST_ROUNDS", 3):
             self.assertRaisesMessage(QueueStateError, "never end: shop.jobs.repeat", finished, jobs.repeat)
+
+    def test_the_rollback_of_a_task_gets_a_warning_and_its_savepoint_is_not_counted(self):
+        with self.assertNumQueries(1):
+            finished(jobs.add_user, "ada")
+        with self.assertLogs("durable_queue") as log:
+            finished(jobs.add_user, "ada")
+        self.assertIn("the writes of a task are rolled back", log.output[0])
 
     def test_a_missing_row_has_its_class(self):
         self.assertIs(finished(tasks.welcome, 404).errors[0].exception_class, User.DoesNotExist)
