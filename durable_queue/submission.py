@@ -191,6 +191,8 @@ class Submission(Generic[T]):
     async def _store_in(self, queue: DurableQueue) -> T:
         engine = engine_of(queue)
         engine.begin_call()
+        if not self._drafts:
+            return self._answer({})
         ids = await store_drafts(
             self._nodes, self._drafts, self._created_at, engine, engine.writer, warns=False
         )

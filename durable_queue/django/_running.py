@@ -47,8 +47,10 @@ def function_for(
     for name in "limit_by", "cache_by":
         if options.get(name) is not None:
             options[name] = _with_named_arguments(options[name], name, task)
-    if options.get("retries") or options.get("retry_policy"):
-        options["retry_if"] = partial(_may_retry, options.get("retry_if"))
+    retry_if = options.get("retry_if")
+    # The queue has to see a class or a tuple of classes itself, so that it can report that mistake.
+    if (options.get("retries") or options.get("retry_policy")) and not isinstance(retry_if, type | tuple):
+        options["retry_if"] = partial(_may_retry, retry_if)
     options |= {"type": path, **overrides}
     is_here = options.get("run_in", "thread") == "thread"
     attempt = partial(_handler, path, alias, is_here)

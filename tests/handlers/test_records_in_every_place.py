@@ -2,7 +2,8 @@
 
 from contextlib import closing
 
-from durable_queue import BlockingQueue, task
+from durable_queue import BlockingQueue, TaskContext, task
+from durable_queue.testing import make_context
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.handlers import functions
 from tests.queue.common import tries
@@ -26,3 +27,9 @@ def test_a_retry_of_a_resolved_function_sees_the_class_of_the_last_error(place):
         task_id = other.enqueue(function.bind(), retry_policy=tries(2))
 
     assert place.wait(task_id).result == [task_id, 2, "tests.handlers.functions.UnpicklableError"]
+
+
+def test_a_program_may_keep_an_attribute_of_its_own_under_that_name():
+    with make_context() as context:
+        context.record = "of a middleware"
+        assert TaskContext.current().record == "of a middleware"

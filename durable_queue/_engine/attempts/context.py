@@ -8,6 +8,7 @@ import sys
 import weakref
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import datetime
+from functools import cached_property
 from hashlib import blake2b
 from types import MappingProxyType
 from typing import Any, ParamSpec, TypeVar, Unpack
@@ -91,7 +92,8 @@ class TaskContext:
             self._backend.has_read_metadata = True
         return MappingProxyType(self._backend.task.metadata)
 
-    @property
+    # Not a plain property, because a middleware may already set an attribute of this name.
+    @cached_property
     def record(self) -> StoredTask:
         """The task's record as it was when this attempt began, with fields such as `created_at` and `last_failure`."""
         return self._backend.task

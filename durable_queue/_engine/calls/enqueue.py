@@ -95,6 +95,8 @@ async def _store(
     check_open()
     drafter, now = parts.drafter, parts.clock.now()
     drafts = await Drafting(drafter, nodes, now, metadata).collect(check_open)
+    if not drafts:
+        return {}
     return await store_drafts(nodes, drafts, drafter.created_at(now), parts, writer, warns=warns)
 
 
@@ -107,9 +109,7 @@ async def store_drafts(
     *,
     warns: bool,
 ) -> dict[str, str]:
-    """Do the rest of `enqueue` for nodes that have been drafted."""
-    if not drafts:
-        return {}
+    """Do the rest of `enqueue` for nodes that have been drafted. There must be at least one."""
 
     async def decide(tx: Transaction, without_lock: Access = Access.MAY_LOCK) -> dict[str, str]:
         id_of = await admit(

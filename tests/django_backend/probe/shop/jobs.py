@@ -94,6 +94,12 @@ def order(context, failures):
 
 
 @task
+@options(retries=1, retry_if=KeyError)
+def retry_by_class():
+    raise OutOfStockError
+
+
+@task
 def leave(how):
     if how == "exit":
         sys.exit("enough")
