@@ -15,6 +15,7 @@ from tests.benchmarks.measuring import Table
 
 MODULES = (
     "everyday",
+    "costs",
     "scripts",
     "throughput",
     "latency",

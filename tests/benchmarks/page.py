@@ -9,7 +9,7 @@ from tests.benchmarks import report
 from tests.benchmarks.measuring import ROOT, Table
 
 PATH: Final = ROOT / "docs" / "explanation" / "performance.md"
-SECTIONS: Final = ("everyday", "scripts", "throughput", "latency", "features", "million", "postgres")
+SECTIONS: Final = ("everyday", "costs", "scripts", "throughput", "latency", "features", "million", "postgres")
 """The tables of the page. Each stands between two comments that bear its name."""
 
 
