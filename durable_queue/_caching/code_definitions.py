@@ -24,13 +24,14 @@ from durable_queue._caching.code_objects import (
     module_of_function,
     name_of,
 )
+from durable_queue._caching.labels import LongLabel
 from durable_queue._caching.scope import Scope
 from durable_queue._caching.variables import Variable, variables_as_in_0_4_0, variables_of
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
 
-Description = tuple[str | bytes, tuple[Any, ...]]
+Description = tuple[str | bytes | LongLabel, tuple[Any, ...]]
 """A label, and the values that are described in their turn."""
 
 _BOOKKEEPING = (

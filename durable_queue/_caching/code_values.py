@@ -13,6 +13,8 @@ from contextlib import suppress
 from datetime import date, time, timedelta, timezone
 from enum import Enum
 from functools import cached_property, partial
+from itertools import groupby
+from operator import itemgetter
 from pathlib import PurePath
 from types import (
     BuiltinFunctionType,
@@ -50,10 +52,13 @@ from durable_queue._caching.code_objects import (
     module_name,
     module_of,
 )
+from durable_queue._caching.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
 from durable_queue._caching.scope import Scope
 from durable_queue.calls import Declaration
 
 _SCALARS = frozenset({NoneType, bool, int, float, complex, str, bytes})
+_LONG_TEXT = 500
+"""The average length above which the texts of a set are first sorted by their beginnings."""
 _SHOWN = (
     "builtins.float builtins.complex builtins.range decimal.Decimal fractions.Fraction uuid.UUID "
     "ipaddress.IPv4Address ipaddress.IPv6Address ipaddress.IPv4Network ipaddress.IPv6Network "
@@ -115,6 +120,8 @@ class Describer:
         if kind is tuple:
             return _sequence(value)
         if kind is str:
+            if len(value) > PIECE:
+                return LongLabel(text_in_pieces, value), ()
             return b"str " + value.encode("utf-8", "surrogatepass"), ()
         if kind is int:
             return hex(value), ()
@@ -180,7 +187,7 @@ class Describer:
             return "table", (value.index.to_numpy(), *((n, str(c.dtype), c.to_numpy()) for n, c in columns))
         if is_a(value, self._buffers):
             view = memoryview(value)
-            return view.tobytes(), (view.format, view.shape)
+            return value if type(value) is bytes else view.tobytes(), (view.format, view.shape)
         if is_a(value, PurePath):
             return "path", (PurePath.__str__(value),)
         if is_a(value, re.Pattern):
@@ -258,7 +265,7 @@ class Describer:
     def _sorted(self, members: tuple[object, ...]) -> tuple[object, ...]:
         if _are_scalars(members):
             with suppress(ValueError):  # An integer has too many digits to be shown.
-                return tuple(sorted(members, key=repr))
+                return _sorted_by_repr(members)
         return tuple(sorted(members, key=self._order))
 
 
@@ -289,9 +296,22 @@ def _is_setting(value: Any) -> bool:
 def _sequence(values: tuple[object, ...]) -> Description:
     """Describe a tuple. One label for all its scalars is ten times as fast as one for each."""
     if _are_scalars(values):
-        with suppress(ValueError):  # An integer has too many digits to be shown.
-            return repr(values), ()
+        try:
+            return LongLabel(repr_in_pieces, values) if length_of(values) > PIECE else repr(values), ()
+        except ValueError:  # An integer has too many digits to be shown.
+            pass
     return "tuple", values
+
+
+def _sorted_by_repr(scalars: tuple[object, ...]) -> tuple[object, ...]:
+    length = length_of(scalars)
+    if length <= max(PIECE, _LONG_TEXT * len(scalars)):
+        return tuple(sorted(scalars, key=repr))
+    # Whole keys would be a copy of all the texts, so only texts that begin alike are compared in full.
+    width = length // len(scalars) // 8
+    pairs = sorted(((repr(one)[:width], one) for one in scalars), key=itemgetter(0))
+    groups = ([one for _, one in group] for _, group in groupby(pairs, itemgetter(0)))
+    return tuple(one for group in groups for one in (sorted(group, key=repr) if len(group) > 1 else group))
 
 
 def _array(array: Any) -> Description:

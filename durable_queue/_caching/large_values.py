@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import json
 from collections import deque
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
 from durable_queue._caching.code_definitions import Description
 from durable_queue._caching.code_objects import is_a, loaded, module_of
+from durable_queue._caching.labels import PIECE, LongLabel
 from durable_queue._caching.parts import Kind, Part, Parts
 from durable_queue._caching.scope import Scope
 from durable_queue._util.json_text import SCALARS
@@ -29,6 +31,9 @@ _MOST_MEMBERS = 1_000
 
 _LONG = 50
 """From how many items on the encoder of JSON is tried, which is far faster than a walk."""
+
+_MOST_AT_ONCE = 500
+"""How many items that encoder gets in one call."""
 
 _LARGE = 1_000
 """The `Part.size` from which a digest is shared between functions."""
@@ -90,8 +95,9 @@ class BoundedParts(Parts):
             return f"{count} items", ()
         if is_long and type(value) in (list, tuple, dict, *_SETS):
             with suppress(RecursionError, TypeError, ValueError):
+                items = _as_json(value) if type(value) in _SETS else value
                 # JSON does not show the class of a named tuple or an enum, so the first item is walked too.
-                return json.dumps(value, default=_as_json), _first_of(value)
+                return LongLabel(_json_in_pieces, items), _first_of(value)
             if type(value) in _SETS and len(value) > _MOST_MEMBERS:
                 return f"{len(value)} items", ()
         return super()._describe(value)
@@ -113,6 +119,25 @@ def _first_of(collection: Any) -> tuple[object, ...]:
     return tuple(islice(bases[0].__iter__(collection), 1)) if bases else ()
 
 
+def _json_in_pieces(collection: Any) -> Iterator[str]:
+    """Yield the JSON of a list, a tuple or a dict. The encoder's own `iterencode` is several times slower."""
+    is_dict = type(collection) is dict
+    if is_dict and not SCALARS.issuperset(map(type, collection)):
+        # Putting such keys into another dict could call a `__hash__` of the application.
+        yield _encode(collection)
+        return
+    # Another thread may add a key meanwhile, which an iterator of the dict itself would not survive.
+    items = zip(tuple(collection), tuple(collection.values()), strict=False) if is_dict else iter(collection)
+    yield "{" if is_dict else "["
+    count, separator = 4, ""
+    while batch := (dict if is_dict else list)(islice(items, count)):
+        text = _encode(batch)
+        yield separator + text[1:-1]
+        # The batches grow by steps and only so far, because later items may be much larger.
+        count, separator = min(1 + count * PIECE // len(text), 16 * count, _MOST_AT_ONCE), ", "
+    yield "}" if is_dict else "]"
+
+
 def _as_json(value: Any) -> object:
     """Let the encoder take sets, and values such as paths and dates; raise TypeError for all others."""
     if type(value) in _SETS:
@@ -126,3 +151,6 @@ def _as_member(value: Any) -> object:
     if type(value) is tuple:
         return list(map(_as_member, value))
     return value if type(value) in SCALARS else _as_json(value)
+
+
+_encode = json.JSONEncoder(default=_as_json).encode

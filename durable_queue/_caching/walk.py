@@ -14,6 +14,7 @@ from collections import deque
 from durable_queue._caching.code_definitions import Description
 from durable_queue._caching.code_objects import is_a
 from durable_queue._caching.code_values import Describer
+from durable_queue._caching.labels import LongLabel
 from durable_queue._caching.scope import Scope
 
 _NODES_FOR_ORDER = (64, 16, 0)
@@ -53,15 +54,21 @@ class Walk:
                 continue
             try:
                 label, parts = self.describe(value)
+                if isinstance(label, LongLabel):
+                    digest.update(b"%d %d;" % (label.size, len(parts)))
+                    for piece in label:
+                        digest.update(piece)
+                else:
+                    encoded = label.encode("utf-8", "surrogatepass") if isinstance(label, str) else label
+                    digest.update(b"%d %d;" % (len(encoded), len(parts)))
+                    digest.update(encoded)
             except Exception:  # noqa: BLE001 - a global can be anything, such as a released buffer
                 # What cannot be read may have changed, so no other digest is to equal this one.
-                label, parts = os.urandom(16), ()
+                digest.update(os.urandom(16))
+                continue
             # Whether two equal constants are one object depends on how the module was loaded.
             if parts and not is_a(value, self.describer.without_identity):
                 seen[id(value)] = len(seen), value
-            encoded = label.encode("utf-8", "surrogatepass") if isinstance(label, str) else label
-            digest.update(b"%d %d;" % (len(encoded), len(parts)))
-            digest.update(encoded)
             waiting += parts
         return digest.digest()
 
