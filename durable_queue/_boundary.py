@@ -93,8 +93,8 @@ class StorageBoundary(ForwardingStorage):
         try:
             return await method(*args, **options)
         except Exception as error:
-            # Either method reads the ready tasks. Events should not show which one this storage has.
-            self._last_failure = (id(error), "get_ready" if name == "read_ahead" else name)
+            # All three methods read the ready tasks. Events should not show which of them was used.
+            self._last_failure = (id(error), "get_ready" if name in ("read_ahead", "read_past") else name)
             raise
 
     def name_of_failed_read(self, error: Exception) -> str:

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime
 from heapq import merge
-from itertools import chain, islice, takewhile
+from itertools import chain, filterfalse, islice, takewhile
 from math import inf
 from operator import attrgetter, itemgetter
 from os import getpid
@@ -294,7 +295,22 @@ class MemoryQueueStorage(QueueStorage):
 
     async def read_ahead(self, now: datetime, limit: int) -> ReadyHead:
         """Return the records of `get_ready`, with the facts that a caller needs to cache them."""
-        tasks = await self.get_ready(now, limit)
+        return self._head(await self.get_ready(now, limit), limit)
+
+    async def read_past(
+        self, now: datetime, limit: int, ids: AbstractSet[str], *, types: Collection[str] | None = None
+    ) -> ReadyHead:
+        """Return what `read_ahead` would if some records were not eligible."""
+        check_limit(limit)
+        self._move_to(now)
+        tasks: list[StoredTask] = []
+        for name, rows in self._eligible_by_type.items():
+            if types is None or name in types:
+                others = filterfalse(ids.__contains__, map(_row_id, rows))
+                tasks += map(self._tasks.__getitem__, islice(others, limit))
+        return self._head(sorted(tasks, key=ready_key)[:limit], limit)
+
+    def _head(self, tasks: list[StoredTask], limit: int) -> ReadyHead:
         return ReadyHead(
             tasks=tasks,
             is_all=len(tasks) < limit,

@@ -8,6 +8,7 @@ import re
 import socket
 import weakref
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -325,6 +326,15 @@ class SqliteQueueStorage(QueueStorage):
         check_limit(limit)
         instant = to_micros(check_instant(now, "now"))
         return await self._until_staged("read_ahead", reading.read_ahead, instant, limit)
+
+    async def read_past(
+        self, now: datetime, limit: int, ids: AbstractSet[str], *, types: Collection[str] | None = None
+    ) -> ReadyHead:
+        """Return what `read_ahead` would if some records were not eligible. Only their ids are read."""
+        check_limit(limit)
+        instant = to_micros(check_instant(now, "now"))
+        wanted = None if types is None else frozenset(types)
+        return await self._until_staged("read_past", reading.read_past, instant, limit, ids, wanted)
 
     async def get_next_wake_at(self) -> datetime | None:
         """Return the earliest `next_attempt_at` among the records that can be claimed, overdue ones included."""

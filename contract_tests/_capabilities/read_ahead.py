@@ -1,8 +1,9 @@
-"""`Capability.READ_AHEAD`: the head of the ready order, with the facts needed to cache it (C5.10 to C5.13)."""
+"""`Capability.READ_AHEAD`: the head of the ready order, with the facts needed to cache it (C5.10 to C5.13, C5.18)."""
 
 from __future__ import annotations
 
 from datetime import datetime
+from itertools import product
 
 import pytest
 
@@ -69,6 +70,29 @@ class AheadArea(ContractBase):
                 found = (await storage.read_ahead(T0, limit)).tasks
                 assert 1 <= len(found) <= limit
                 assert found == ready[: len(found)]
+
+    @pytest.mark.asyncio
+    async def test_a_read_past_some_records_gives_the_others(self, open_storage: OpenStorage) -> None:
+        """C5.18: `read_past` gives the first eligible records that are not left out, with the facts of `read_ahead`."""
+        async with open_storage() as storage:
+            needs(storage, Capability.READ_AHEAD)
+            ready = [make_task(f"t{9 - n}", sequence=n, type="ab"[n % 2]) for n in range(7)]
+            ready.append(in_status(RETRY, "due", priority=-1, type="a", attempts=1, next_attempt_at=T0))
+            late = make_task("late", priority=9, type="c", next_attempt_at=T0 + SECOND)
+            await fill(storage, *ready[::-1], late, in_status(TaskStatus.WAITING, depends_on=("t4",)))
+            # The default can give no more than `get_ready`, which may stop after one record (C5.7).
+            may_stop_early = len(await storage.get_ready(T0, 100)) < len(ready)
+            passed = [set(), {"t9", "t8", "t7", "t6", "unknown"}, {"t8", "t5", "due"}, set(ids(ready))]
+            for left_out, types, limit in product(passed, [None, ["a"], ["a", "b"], []], [1, 2, 100]):
+                head = await storage.read_past(T0, limit, left_out, types=types)
+                others = [
+                    one for one in ready if one.id not in left_out and (types is None or one.type in types)
+                ]
+                assert head.tasks == others[: min(limit, len(head.tasks))]
+                assert head.tasks or not others or may_stop_early
+                assert not head.is_all or head.tasks == others
+                assert head.until == T0 + SECOND
+                assert "t4" in head.with_dependents or "t4" not in ids(head.tasks)
 
     @pytest.mark.asyncio
     async def test_all_means_that_nothing_else_is_eligible(self, open_storage: OpenStorage) -> None:

@@ -1,35 +1,30 @@
-"""Which tasks start next: the ready order, read ahead, under the limits of the moment."""
+"""Which tasks start next: the ready order, under the limits of the moment."""
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from collections.abc import Set as AbstractSet
-from datetime import datetime
+from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from itertools import takewhile
 from typing import Protocol
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core import transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.keys import Successors
+from durable_queue._core.lines import WaitingLines
 from durable_queue._core.precedence import may_have_to_wait
+from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.events import TaskStarted
 from durable_queue.outcomes import Completed
-from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
+from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 MAX_SKIPPED = 500
 """How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
 
 MAX_HIDDEN = 100
 """How many more ready tasks are read at most, to make up for those that the transaction has changed."""
-
-MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
-"""How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
 
 HITS_PER_WRITE = 128
 """How many hits in the cache of results share one write at most."""
@@ -49,6 +44,9 @@ class StartLimits(Protocol):
 
     def admits(self, task: StoredTask) -> bool:
         """Whether a task may start now; it keeps its place otherwise."""
+
+    def line_for(self, task: StoredTask) -> tuple[Hashable, int] | None:
+        """Return the cause and the opening time of a line for a task that was not admitted; None if it needs none."""
 
 
 class KeyedTasks(Protocol):
@@ -81,6 +79,7 @@ async def claim_next(
     limits: StartLimits | None = None,
     keyed: KeyedTasks | None = None,
     without: Collection[str] = (),
+    lines: WaitingLines | None = None,
     successors: Successors | None = None,
     begin_resolving: Callable[[StoredTask], bool] | None = None,
 ) -> list[StoredTask]:
@@ -95,24 +94,28 @@ async def claim_next(
         limits: None when nothing is limited.
         keyed: None when no type has a limit for each key.
         without: ids that must not be claimed.
+        lines: the tasks that earlier claims have passed over.
         successors: the keys whose next holders have to wait.
         begin_resolving: begins to resolve a task's type if that is unknown, and returns whether the search has to end.
     """
-    search = _Search(tx, slots, limits, keyed, without)
+    search = _Search(tx, slots, limits, keyed, without, lines=lines)
     while len(search.claimed) < slots and not search.has_stopped:
+        next_in_line = search.call_back(lines) if lines and lines.waiters else None
         ready = await search.read_ready(cache)
+        if next_in_line is not None:
+            ready = [task for task in ready if ready_key(task) < next_in_line]
         if successors is not None:
             # A holder may have expired in this transaction.
             successors.add(tx.stopping)
         # After the read, because another process may have inserted a successor just before it.
-        if not ready or (successors and await successors.hold_back(tx)):
+        if not (ready or next_in_line) or (successors and await successors.hold_back(tx)):
             break
         skipped_before = len(search.skipped)
         if expired := await search.claim_among(ready, reason_to_park, keeps_back, begin_resolving):
             await settle(tx, [end_expired(tx, task) for task in expired])
             if search.has_changed_too_much():
                 break
-        elif len(search.skipped) == skipped_before:
+        elif len(search.skipped) == skipped_before and next_in_line is None:
             # No task has dropped out, so another read would find nothing new.
             break
     return search.claimed
@@ -136,13 +139,25 @@ class _Search:
         limits: StartLimits | None,
         keyed: KeyedTasks | None,
         without: Collection[str],
+        *,
+        lines: WaitingLines | None,
     ) -> None:
         self.claimed: list[StoredTask] = []
         self.skipped = set(without)
         self._tx, self._slots = tx, slots
-        self._limits, self._keyed = limits, keyed
+        self._limits, self._keyed, self._lines = limits, keyed, lines
+        self._called_back = 0
         self._skipped_by_type: dict[str, int] = {}
         self._given_up: set[str] = set()
+
+    def call_back(self, lines: WaitingLines) -> ReadyKey | None:
+        """Do `WaitingLines.call_back` for more tasks each time. Often the first tasks use up what a line waited for."""
+        most = max(1, self._called_back)
+        self._called_back += most
+        return lines.call_back(most, self._may_start)
+
+    def _may_start(self, task_type: str) -> bool:
+        return task_type not in self._given_up and not (self._limits and self._limits.is_closed(task_type))
 
     async def read_ready(self, cache: ReadyCache) -> list[StoredTask]:
         """Return the next ready tasks in order, without the skipped ones."""
@@ -157,11 +172,11 @@ class _Search:
 
     async def _read_by_type(self, cache: ReadyCache, count: int) -> list[StoredTask]:
         """Read only the types that may start, so that the backlog of a type or a key that has to wait is not walked."""
-        limits, keyed = self._limits, self._keyed
+        keyed = self._keyed
         types = await _ready_types(self._tx)
         if keyed:
             keyed.keep_only(types)
-        types = {name for name in types - self._given_up if limits is None or not limits.is_closed(name)}
+        types = set(filter(self._may_start, types))
         return await _next_of_types(self._tx, cache, count, self.skipped, types, keyed=keyed)
 
     async def claim_among(
@@ -196,8 +211,18 @@ class _Search:
             elif self._limits is None or self._limits.admits(task):
                 self.claimed.append(claim(tx, task))
             else:
-                self._skip(task)
+                self._skip_for_limit(task, self._limits)
         return expired
+
+    def _skip_for_limit(self, task: StoredTask, limits: StartLimits) -> None:
+        """Skip a task that was not admitted, and have it wait in a line if it can."""
+        if self._lines is not None and (line := limits.line_for(task)) is not None:
+            if self._lines.timed_before(task) >= MAX_SKIPPED:
+                self._given_up.add(task.type)
+            elif self._lines.join(self._tx, task, *line):
+                self.skipped.add(task.id)
+                return
+        self._skip(task)
 
     def _skip(self, task: StoredTask) -> None:
         """Leave a task out of further reads, and its whole type after `MAX_SKIPPED` such tasks."""
@@ -298,7 +323,7 @@ async def _next_ready(
     if types is None:
         stored = await cache.get(tx.now, count, without)
     else:
-        stored = await tx.storage.get_ready_beyond(tx.now, count, without, types)
+        stored = await cache.get_of_types(tx.now, count, without, types)
     ready = [task for task in stored if task.id not in tx.records and task.id not in without]
     if made_ready:
         ready += [
@@ -310,93 +335,3 @@ async def _next_ready(
             last = ready_key(stored[-1])
             ready = [task for task in ready if ready_key(task) <= last]
     return ready[:limit]
-
-
-class ReadyCache:
-    """The head of the stored ready order, so that most claims need no read.
-
-    It follows each write of the queue, and is cleared whenever the storage may have changed in another way. It stays
-    empty if the storage cannot read ahead.
-
-    Attributes:
-        childless: ids of ready and running tasks without dependents: their end has nothing to settle.
-    """
-
-    def __init__(self, storage: StorageBoundary, slots: int = 0, running: Collection[str] = ()) -> None:
-        self.childless: set[str] = set()
-        self._storage = storage
-        self.resize(slots)
-        self._running = running
-        self._order: list[StoredTask] = []
-        self._by_id: dict[str, StoredTask] = {}
-        self._as_of: datetime | None = None
-        self._until: datetime | None = None
-        self._is_all = False
-        self._generation = 0
-
-    def resize(self, slots: int) -> None:
-        """Read enough for this many slots from the next read on."""
-        self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
-
-    def clear(self) -> None:
-        """Drop everything."""
-        self._generation += 1
-        self._as_of = None
-        self._order.clear()
-        self._by_id.clear()
-        self.childless.clear()
-
-    async def get(
-        self, now: datetime, limit: int, skipped: AbstractSet[str] = frozenset()
-    ) -> list[StoredTask]:
-        """Return the next stored tasks in ready order; not only skipped ones, if there are others within the limit."""
-        if (
-            self._as_of is not None
-            # After the clock has gone back, a task that was due may not be due any more.
-            and self._as_of <= now
-            and (self._until is None or now < self._until)
-            and (self._is_all or len(self._order) >= limit)
-        ):
-            self._as_of = now
-            return self._order[:limit]
-        if not self._storage.can_read_ahead:
-            return await self._storage.get_ready_beyond(now, limit, skipped)
-        generation = self._generation
-        head = await self._storage.read_ahead(now, max(limit, self._size))
-        # If another queue has written during the read, the answer serves this transaction only.
-        if generation == self._generation:
-            self._order = list(head.tasks)
-            self._by_id = {task.id: task for task in head.tasks}
-            self.childless.intersection_update(self._running)
-            self.childless.update(self._by_id.keys() - head.with_dependents)
-            self._as_of, self._until, self._is_all = now, head.until, head.is_all
-        return head.tasks[:limit]
-
-    def observe(self, tx: Transaction) -> None:
-        """Follow a transaction that has been written."""
-        if self._as_of is None:
-            return
-        order = self._order
-        for task_id, task in tx.records.items():
-            if (cached := self._by_id.pop(task_id, None)) is not None:
-                del order[0 if order[0] is cached else bisect_left(order, ready_key(cached), key=ready_key)]
-            if task is None or task.status in TERMINAL_STATUSES:
-                self.childless.discard(task_id)
-            elif task.status in CLAIMABLE_STATUSES and not task.held:
-                self._insert(task, self._as_of, is_new=task_id in tx.new)
-        self.childless.difference_update(tx.by_dependency)
-
-    def _insert(self, task: StoredTask, as_of: datetime, *, is_new: bool) -> None:
-        due = task.next_attempt_at
-        if due is not None and due > as_of:
-            self._until = min(due, self._until or due)
-        elif self._is_all or (self._order and ready_key(task) < ready_key(self._order[-1])):
-            insort(self._order, task, key=ready_key)
-            self._by_id[task.id] = task
-            if is_new:
-                self.childless.add(task.id)
-            if len(self._order) > 2 * self._size:
-                dropped = self._order.pop()
-                del self._by_id[dropped.id]
-                self.childless.discard(dropped.id)
-                self._is_all = False

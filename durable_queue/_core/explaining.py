@@ -9,11 +9,12 @@ from typing import TypeAlias, TypeVar
 
 import attrs
 
-from durable_queue._core.claims import MAX_SKIPPED, ReadyCache
+from durable_queue._core.claims import MAX_SKIPPED
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
 from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
 from durable_queue._core.precedence import Ahead, may_have_to_wait
+from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.repairs import dropped_start_of, repair_of
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import is_parked_parent

@@ -4,7 +4,8 @@ There are three kinds: a cleanup while the failed job still works (S4.10), the n
 run waits for its retry (S18.3), and a task on its last run after crashes while another such task runs (S7.18).
 
 None of this is stored as a dependency. A hold, a gate or a postponement can end the wait at any time, so the rules are
-applied whenever a task is about to be claimed.
+applied whenever a task is about to be claimed. A task that has to wait joins a line (see `lines.py`). All last runs
+have one cause. Each other task has a line to itself, whose cause is its own id.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
 from durable_queue._core.failures import is_dependency_failure
+from durable_queue._core.lines import WaitingLines
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
 from durable_queue._core.transaction import Transaction
@@ -25,6 +27,9 @@ from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 Why: TypeAlias = Literal["failed_work", "retried_dependency", "earlier_run", "last_run"]
 """The rule that makes a task wait. It is the `name` of the reason in an explanation."""
+
+_LAST_RUN = object()
+"""The cause of the lines in which last runs take turns."""
 
 
 class Ahead(NamedTuple):
@@ -41,12 +46,14 @@ class _Wait:
         ahead: the task that goes first; None while it is not known which of the parts that is.
         basis: the ids of the records whose change calls for a new search.
         parts: for a cleanup, the ids of the unfinished tasks of the failed work.
+        watched: the basis, and the ids of the tasks that have gone first so far.
     """
 
     def __init__(self, ahead: Ahead | None, basis: set[str]) -> None:
         self.ahead = ahead
         self.basis = basis
         self.parts: set[str] = set()
+        self.watched: set[str] = set()
 
 
 def may_have_to_wait(task: StoredTask) -> bool:
@@ -65,61 +72,123 @@ class Precedence:
     A task is let go only after a new search, so what is remembered never starts one too early.
 
     Args:
+        lines: where the tasks wait.
         is_gated: whether a closed gate keeps the tasks of a type from starting.
         runs_alone: whether a type has ``max_concurrent=1``.
         interruption_of: how an interruption counts for a task.
 
     Attributes:
-        holds_back: whether the last search for tasks to claim has left one waiting.
+        holds_back: whether a task waits for which `observe` opens no line, so that any write calls for a new claim.
     """
 
     def __init__(
         self,
+        lines: WaitingLines,
         *,
         is_gated: Callable[[str], bool],
         runs_alone: Callable[[str], bool],
         interruption_of: Callable[[StoredTask], Interrupted],
     ) -> None:
         self.holds_back = False
+        self._lines = lines
         self._is_gated = is_gated
         self._runs_alone = runs_alone
         self._interruption_of = interruption_of
         self._known: dict[str, _Wait] = {}
+        # For the id of a record, the ids of the tasks whose waits have it in `watched`.
+        self._watchers: dict[str, set[str]] = {}
+        # The types of the parts that cleanups wait for. Closing a gate of one ends the wait without any write.
+        self._types_ahead: set[str] = set()
+        self._has_last_runs = False
 
     def clear(self) -> None:
-        """Forget all answers, because stored tasks may have changed unseen."""
+        """Forget all answers, because stored tasks may have changed unseen. The caller has to clear the lines too."""
         self._known.clear()
+        self._watchers.clear()
+        self._types_ahead.clear()
+        self._has_last_runs = False
 
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
-        if self._known:
-            self._known = {id_: one for id_, one in self._known.items() if one.basis.isdisjoint(tx.records)}
-            for wait in self._known.values():
-                if wait.ahead is None or wait.ahead.task.id in tx.records:
-                    wait.ahead = self._still_ahead(tx, wait)
+        if not self._known:
+            return
+        for task_id in self._affected_by(tx):
+            self._lines.open(task_id)
+            wait = self._known[task_id]
+            if wait.basis.isdisjoint(tx.records):
+                wait.ahead = self._still_ahead(tx, wait)
+                self._watch(task_id, [wait.ahead.task.id] if wait.ahead else [])
+            else:
+                self._forget(task_id)
 
     def begin_claims(self) -> None:
         """Note that a new search for tasks to claim begins."""
         self.holds_back = False
 
+    def open_lines(self, tx: Transaction, running: Iterable[StoredTask]) -> None:
+        """Open the lines of the tasks that may not have to wait any more, beside the `running` ones."""
+        for task_id in self._affected_by(tx):
+            self._lines.open(task_id)
+        if any(map(self._is_gated, self._types_ahead)):
+            self._types_ahead.clear()
+            self._lines.open_all()
+        if self._has_last_runs and self._last_run_among(running) is None:
+            self._has_last_runs = False
+            self._lines.open(_LAST_RUN)
+        self.holds_back |= self._has_last_runs
+
     async def keeps_back(
         self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
     ) -> Ahead | None:
-        """Do what `ahead_of` does, for a task that is about to be claimed, and remember the answer."""
+        """Do what `ahead_of` does, for a task that is about to be claimed. One that has to wait joins a line."""
         wait = self._known.get(task.id)
-        if wait and wait.basis.isdisjoint(tx.records) and (ahead := self._still_ahead(tx, wait)):
+        ahead = self._still_ahead(tx, wait) if wait and wait.basis.isdisjoint(tx.records) else None
+        if ahead is None and (ahead := await self._search_again(tx, task, running)) is None:
+            return None
+        if ahead.why == "last_run":
+            self._has_last_runs |= self._lines.join(tx, task, _LAST_RUN)
             self.holds_back = True
-            return ahead
-        self._known.pop(task.id, None)
+        elif (
+            (wait := self._known.get(task.id)) and wait.ahead is ahead and self._lines.join(tx, task, task.id)
+        ):
+            if ahead.why == "failed_work" and ahead.task.status is not TaskStatus.RUNNING:
+                self._types_ahead.add(ahead.task.type)
+        else:
+            self.holds_back = True
+        return ahead
+
+    async def _search_again(
+        self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
+    ) -> Ahead | None:
+        """Return the task that a ready one has to wait for, and replace what is remembered about that wait."""
+        if task.id in self._known:
+            self._forget(task.id)
         if (wait := await self._search(tx, task, running)) is None:
             return None
-        self.holds_back, ahead = True, wait.ahead
+        ahead = wait.ahead
         # The transaction may not be written, so nothing that it has changed is remembered.
-        if wait.basis and wait.basis.isdisjoint(tx.records):
-            if ahead and ahead.task.id in tx.records:
+        if ahead and wait.basis and wait.basis.isdisjoint(tx.records):
+            if ahead.task.id in tx.records:
                 wait.ahead = None
             self._known[task.id] = wait
+            self._watch(task.id, [*wait.basis, ahead.task.id])
         return ahead
+
+    def _watch(self, task_id: str, ids: Iterable[str]) -> None:
+        """Have a change of any of some records open the line of a task."""
+        for watched in ids:
+            self._known[task_id].watched.add(watched)
+            self._watchers.setdefault(watched, set()).add(task_id)
+
+    def _forget(self, task_id: str) -> None:
+        for watched in self._known.pop(task_id).watched:
+            self._watchers[watched].remove(task_id)
+            if not self._watchers[watched]:
+                del self._watchers[watched]
+
+    def _affected_by(self, tx: Transaction) -> set[str]:
+        """Return the ids of the tasks whose waits a transaction may have changed."""
+        return {task_id for changed in tx.records for task_id in self._watchers.get(changed, ())}
 
     async def ahead_of(
         self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
@@ -129,10 +198,8 @@ class Precedence:
         return None if wait is None else wait.ahead
 
     async def _search(self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]) -> _Wait | None:
-        if self._is_last_run(task, task.attempts + 1):
-            for other in running:
-                if self._is_last_run(other, other.attempts):
-                    return _Wait(Ahead(other, "last_run"), basis=set())
+        if self._is_last_run(task, task.attempts + 1) and (other := self._last_run_among(running)):
+            return _Wait(Ahead(other, "last_run"), basis=set())
         if task.schedule is not None and self._runs_alone(task.type):
             for run in await tx.group(GROUP, TaskStatus.RETRY_SCHEDULED):
                 if is_run_of(task.schedule, run) and not run.held:
@@ -154,6 +221,9 @@ class Precedence:
         ]
         wait.parts.update(task.id for task in changed)
         return self._last_at_work(changed, tx.now)
+
+    def _last_run_among(self, running: Iterable[StoredTask]) -> StoredTask | None:
+        return next((task for task in running if self._is_last_run(task, task.attempts)), None)
 
     def _is_last_run(self, task: StoredTask, attempt: int) -> bool:
         """Whether a task was interrupted before, and would fail for good if an attempt were interrupted too."""

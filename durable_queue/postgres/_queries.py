@@ -39,6 +39,41 @@ READY_TYPES: Final = "SELECT * FROM get_ready_types(%(now)s)"
 GET_READY_OF_KEYS: Final = "SELECT * FROM get_ready_of_keys(%(now)s, %(type)s, %(keys)s, %(limit)s)"
 GET_JUDGEABLE: Final = "SELECT * FROM get_judgeable(%(ids)s)"
 
+
+def _read_past(ready: str, overdue: str) -> str:
+    """Return a query like `READ_AHEAD` without some ids, given its sources of ready and of overdue tasks."""
+    return f"""
+    SELECT {_TEXTS}, EXISTS (SELECT FROM edges WHERE dependency = task.key OFFSET 0), ready_count, due
+    FROM next_due(%(now)s) AS due LEFT JOIN (
+        SELECT *, count(*) OVER () AS ready_count,
+            sum(octet_length(payload)) OVER (ORDER BY priority DESC, {_ORDER}) - octet_length(payload) AS before
+        FROM (
+            {ready} UNION ALL SELECT * FROM overdue(%(now)s) WHERE {overdue} AND {_IS_NOT_PASSED}
+            ORDER BY priority DESC, {_ORDER} LIMIT %(limit)s
+        ) AS head
+    ) AS task ON coalesce(task.before, 0) < %(bytes)s
+    ORDER BY priority DESC, {_ORDER}
+    """
+
+
+def _first_past(condition: str) -> str:
+    return f"""(
+        SELECT * FROM tasks WHERE {condition} AND is_due(next_attempt_at, %(now)s) AND {_IS_NOT_PASSED}
+        ORDER BY priority DESC, {_ORDER} LIMIT %(limit)s
+    )"""
+
+
+_IS_NOT_PASSED: Final = "id NOT IN (SELECT json_array_elements_text(%(ids)s))"
+
+READ_PAST: Final = _read_past(_first_past("stage = 'ready'"), "true")
+READ_PAST_OF_TYPES: Final = _read_past(
+    f"""
+    SELECT head.* FROM unnest(keys_of(%(types)s)) AS wanted (key), (VALUES (false), (true)) AS part (is_keyless),
+        LATERAL {_first_past("ready_type = wanted.key AND (lane IS NULL) = part.is_keyless")} AS head
+    """,
+    "type_key = ANY (keys_of(%(types)s))",
+)
+
 KEY_HEADS: Final = """
 SELECT head.*, pg_snapshot_xmin(pg_current_snapshot())::text, due
 FROM next_due(%(now)s) AS due LEFT JOIN get_key_heads(%(now)s, %(type)s, %(mark)s, %(since)s) AS head ON true

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import datetime
 from itertools import count
@@ -387,12 +388,26 @@ class PostgresQueueStorage(QueueStorage):
 
     async def read_ahead(self, now: datetime, limit: int) -> ReadyHead:
         """Return the records of `get_ready`, with the facts that the queue needs to cache them."""
+        return await self._head("read_ahead", queries.READ_AHEAD, now, limit)
+
+    async def read_past(
+        self, now: datetime, limit: int, ids: AbstractSet[str], *, types: Collection[str] | None = None
+    ) -> ReadyHead:
+        """Return what `read_ahead` would if some records were not eligible. The server leaves them out."""
+        statement = queries.READ_PAST if types is None else queries.READ_PAST_OF_TYPES
+        return await self._head(
+            "read_past", statement, now, limit, ids=names_to_json(ids), types=names_to_json(types or ())
+        )
+
+    async def _head(
+        self, name: str, statement: str, now: datetime, limit: int, **parameters: str
+    ) -> ReadyHead:
         check_limit(limit)
         now, client = await self._promote(now), self._client()
         asked = limit
         while True:
             rows = await client.connection.query(
-                "read_ahead", queries.READ_AHEAD, now=now, limit=asked, bytes=MAX_AHEAD_BYTES * asked // limit
+                name, statement, now=now, limit=asked, bytes=MAX_AHEAD_BYTES * asked // limit, **parameters
             )
             *_, found, until = rows[0]
             tasks = await client.readable(rows if found else ())

@@ -2,6 +2,7 @@
 
 import weakref
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from functools import cached_property, partial
@@ -271,6 +272,11 @@ class ForwardingStorage(QueueStorage):
 
     async def read_ahead(self, now: datetime, limit: int) -> ReadyHead:
         return await self.forward("read_ahead", self.inner.read_ahead, now, limit)
+
+    async def read_past(
+        self, now: datetime, limit: int, ids: AbstractSet[str], *, types: Collection[str] | None = None
+    ) -> ReadyHead:
+        return await self.forward("read_past", self.inner.read_past, now, limit, ids, types=types)
 
     async def get_markers(self, tasks: Collection[StoredTask]) -> dict[str, JsonText | None]:
         return await self.forward("get_markers", self.inner.get_markers, tasks)

@@ -5,6 +5,7 @@ import weakref
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from collections.abc import Set as AbstractSet
 from datetime import datetime
 
 from durable_queue._compat.adapters import EarlierNames, declared_by, listener_in
@@ -510,6 +511,40 @@ class QueueStorage(EarlierNames, ABC):
             ValueError: `limit` is below 1.
         """
         raise NotImplementedError(f"{type(self).__name__} does not override read_ahead; ask get_ready")
+
+    async def read_past(
+        self, now: datetime, limit: int, ids: AbstractSet[str], *, types: Collection[str] | None = None
+    ) -> ReadyHead:
+        """Return what `read_ahead` would if some records were not eligible.
+
+        The queue asks when ready tasks have to wait, such as cleanups whose failed jobs still work. The default reads
+        those records and drops them. Override it to pass them in the index.
+
+        Args:
+            now: the instant.
+            limit: the maximum number of records.
+            ids: those to leave out.
+            types: only these type names, when given, as in `get_ready`.
+
+        Raises:
+            ValueError: `limit` is below 1.
+        """
+        check_limit(limit)
+        head = await self.read_ahead(now, limit + len(ids) if types is None else 1)
+        tasks = [task for task in head.tasks if task.id not in ids]
+        if types is None and (tasks or head.is_all):
+            is_all, with_dependents = head.is_all and len(tasks) <= limit, head.with_dependents
+        else:
+            # `read_ahead` knows no types, and large payloads may have ended it among the records to leave out.
+            tasks = [
+                task
+                for task in await self.get_ready(now, limit + len(ids), types=types)
+                if task.id not in ids
+            ]
+            is_all, with_dependents = False, {task.id for task in tasks}
+        return ReadyHead(
+            tasks=tasks[:limit], is_all=is_all, until=head.until, with_dependents=with_dependents
+        )
 
     # Capability.MARKERS
 

@@ -29,7 +29,7 @@ WRITES = frozenset(
 )
 """The operations of a storage that change it, for `FlakyStorage`."""
 
-_COUNTED_AS = {"read_ahead": "get_ready", "borrow_consumer": "acquire_consumer"}
+_COUNTED_AS = {"read_ahead": "get_ready", "read_past": "get_ready", "borrow_consumer": "acquire_consumer"}
 
 OPERATIONS = WRITES | {
     name
@@ -38,8 +38,8 @@ OPERATIONS = WRITES | {
 }
 """The names that `FlakyStorage` counts and plans by: those of the methods of `QueueStorage`.
 
-`read_ahead` counts as ``get_ready``, `borrow_consumer` as ``acquire_consumer``, and an `apply` that deletes steps as
-``forget_steps``.
+`read_ahead` and `read_past` count as ``get_ready``, `borrow_consumer` as ``acquire_consumer``, and an `apply` that
+deletes steps as ``forget_steps``.
 """
 
 

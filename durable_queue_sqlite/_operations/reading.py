@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import filterfalse
 from typing import Any, Final
 
 from durable_queue.errors import CorruptRecordError
@@ -119,8 +121,10 @@ def get_ready(
 
     The caller then repeats the query; other calls can run in between.
     """
-    if not _has_staged(session, now):
-        return None
+    return _page_of_ready(session, limit, types) if _has_staged(session, now) else None
+
+
+def _page_of_ready(session: Session, limit: int, types: Collection[str] | None) -> list[StoredTask]:
     if types is None:
         return _page(session, queries.GET_READY, (), BEGINNING, limit, place_of=_ready_place)
     allowed = as_json(types)
@@ -213,16 +217,60 @@ def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:
     if not _has_staged(session, now):
         return None
     rows, is_cut = _fetch_ahead(session, queries.READ_AHEAD, (*BEGINNING, limit))
+    head = _head_of_rows(session, rows, is_all=len(rows) < limit and not is_cut)
+    return head or _head_past_unreadable(session, limit, frozenset(), None)
+
+
+def read_past(
+    session: Session, now: int, limit: int, ids: AbstractSet[str], types: Collection[str] | None
+) -> ReadyHead | None:
+    """Return what `read_ahead` does, without some ids, and of some types only."""
+    if not _has_staged(session, now):
+        return None
+    with session.snapshot():
+        wanted = [
+            one
+            for name in ([None] if types is None else types)
+            for one in _ids_past(session, limit, ids, name)
+        ]
+        rows, is_cut = _fetch_ahead(session, queries.READ_AHEAD_AMONG, (as_json(wanted), limit))
+    # A damaged id finds no row.
+    has_every_row = is_cut or len(rows) == min(limit, len(wanted))
+    head = _head_of_rows(session, rows, is_all=len(rows) < limit and not is_cut) if has_every_row else None
+    return head or _head_past_unreadable(session, limit, ids, types)
+
+
+def _ids_past(session: Session, limit: int, ids: AbstractSet[str], task_type: str | None) -> list[str]:
+    """Return the first ready ids of one type or of all, without some. ``NOT IN`` would take twice as long."""
+    statement, fixed = (
+        (queries.READY_IDS, ()) if task_type is None else (queries.READY_IDS_OF_TYPE, (task_type,))
+    )
+    first: list[str] = json.loads(scalar(session, statement, (*fixed, limit)))
+    if len(first) == limit and not ids.isdisjoint(first):
+        first = json.loads(scalar(session, statement, (*fixed, limit + len(ids))))
+    return list(filterfalse(ids.__contains__, first))[:limit]
+
+
+def _head_of_rows(session: Session, rows: Sequence[Row], *, is_all: bool) -> ReadyHead | None:
+    """Return the head that consists of some rows, or None if one of them is unreadable."""
     tasks = session.records(rows)
-    is_all = len(rows) < limit and not is_cut
-    with_dependents = {row[1] for row in rows if row[-1]}
-    if len(tasks) == len(rows):
-        _cache_rows(session, rows, tasks)
-    else:
-        # More records may follow the unreadable ones. This is rare and may be slow.
-        tasks = _page(session, queries.GET_READY, (), BEGINNING, limit, place_of=_ready_place)
-        is_all = len(tasks) < limit
-        with_dependents.update(task.id for task in tasks)
+    if len(tasks) < len(rows):
+        return None
+    _cache_rows(session, rows, tasks)
+    return _ready_head(session, tasks, {row[1] for row in rows if row[-1]}, is_all=is_all)
+
+
+def _head_past_unreadable(
+    session: Session, limit: int, ids: AbstractSet[str], types: Collection[str] | None
+) -> ReadyHead:
+    """Return a head with the records that follow the unreadable ones. This is rare and may be slow."""
+    tasks = [task for task in _page_of_ready(session, limit + len(ids), types) if task.id not in ids][:limit]
+    return _ready_head(session, tasks, {task.id for task in tasks}, is_all=len(tasks) < limit)
+
+
+def _ready_head(
+    session: Session, tasks: list[StoredTask], with_dependents: set[str], *, is_all: bool
+) -> ReadyHead:
     until = scalar(session, queries.NEXT_SCHEDULED)
     return ReadyHead(
         tasks=tasks,

@@ -118,6 +118,33 @@ READ_AHEAD: Final = _records(
     more=_HAS_DEPENDENTS,
 )
 
+READY_IDS: Final = """
+SELECT json_group_array(id) FROM (
+    SELECT id FROM tasks INDEXED BY by_readiness WHERE stage = 1 ORDER BY rank, created_at, sequence, id LIMIT ?
+) AS best
+"""
+
+READY_IDS_OF_TYPE: Final = """
+SELECT json_group_array(id) FROM (
+    SELECT id FROM tasks INDEXED BY by_type_and_readiness
+    WHERE stage = 1 AND type = ? ORDER BY rank, created_at, sequence, id LIMIT ?
+) AS best
+"""
+
+READ_AHEAD_AMONG: Final = _records(
+    """
+    FROM (
+        SELECT head."row" AS "row"
+        FROM json_each(?) AS wanted CROSS JOIN tasks AS head ON head.id = wanted.value
+        ORDER BY head.rank, head.created_at, head.sequence, head.id
+        LIMIT ?
+    ) AS best
+    CROSS JOIN tasks AS task ON task."row" = best."row"
+    """,
+    more=_HAS_DEPENDENTS,
+)
+"""The rows come in the order of the outer loop. A second ORDER BY would read every payload before the first row."""
+
 GET_READY_OF_TYPES: Final = _records(
     """
     FROM (

@@ -44,6 +44,8 @@ def calls(storage):
     new = record(9002, depends_on=[id_of(5)])
     return {
         "read_ahead": lambda: storage.read_ahead(NOW, 5),
+        "read_past": lambda: storage.read_past(NOW, 5, {id_of(1)}),
+        "past, of a type": lambda: storage.read_past(NOW, 5, {id_of(1)}, types=["job"]),
         "get_ready": lambda: storage.get_ready(NOW, 5),
         "of a type": lambda: storage.get_ready(NOW, 5, types=["job"]),
         "of a key": lambda: storage.get_ready_of_keys(NOW, 5, "job", ["rare"]),

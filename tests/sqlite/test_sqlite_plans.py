@@ -30,6 +30,7 @@ SCANS = {
     "VOID_REQUESTS": {"consumer_requests"},
     "IDS_LIKE": {"tasks USING INDEX sqlite_autoindex_tasks_1"},
     "GET_ALL": {"task"},
+    "READY_IDS": {"tasks USING INDEX by_readiness"},
     "SURVEY": {"tasks USING INDEX by_readiness"},
     "COUNT_SHADOWS": {"temp.sqlite_master"},
     "WHAT_IS_USED": {
@@ -40,7 +41,7 @@ SCANS = {
     "GET_KEYS": {"encryption_keys"},
     "TAKE_WRITE_LOCK": {"completion_markers"},
 }
-"""Walks over everything: all of it is asked for, or it is counted by an index alone; or that end at the first row."""
+"""Walks over everything: all of it is asked for, or it is counted by an index alone; or that end at their limit."""
 
 SMALL = re.compile(
     r"(new|json_each|given|wanted|found|code|allowed|ended|dependent|best|link|\(subquery-\d+\)"
@@ -57,6 +58,7 @@ SORTED_IN_MEMORY = {
     "GET_JUDGEABLE",
     "GET_READY_OF_TYPES",
     "GET_WAITING_DEPENDENTS",
+    "READ_AHEAD_AMONG",
 }
 """Statements that sort what they found, because all of it is the answer or it is a few per type."""
 

@@ -25,7 +25,7 @@ def test_every_method_of_a_storage_is_known():
     """S10.1: faults can be planned for every method that the interface has."""
     methods = {name for name, value in vars(QueueStorage).items() if iscoroutinefunction(value)}
 
-    assert methods - {"read_ahead", "borrow_consumer"} == OPERATIONS - {"forget_steps"}
+    assert methods - {"read_ahead", "read_past", "borrow_consumer"} == OPERATIONS - {"forget_steps"}
     assert {
         "save",
         "update",

@@ -8,6 +8,7 @@ from datetime import datetime
 from heapq import nsmallest
 from typing import TYPE_CHECKING
 
+from durable_queue._core.lines import Waiter, WaitingLines
 from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._engine.limits.keys import find_key, key_of
@@ -28,13 +29,15 @@ class KeyedReady:
     Attributes:
         registry: the types.
         types: the names of those with a limit for each key.
+        lines: the tasks that searches leave out.
         lanes: by type name, for the types that had ready tasks at the last claim.
         walked: the same where the storage has no index of keys: the keys that the last walk has computed, by place.
     """
 
-    def __init__(self, registry: Registry, types: Collection[str]) -> None:
+    def __init__(self, registry: Registry, types: Collection[str], lines: WaitingLines) -> None:
         self.registry = registry
         self.types = types
+        self.lines = lines
         self.lanes: dict[str, Lanes] = {}
         self.walked: dict[str, dict[ReadyKey, str]] = {}
         self._registrations = 0
@@ -51,6 +54,11 @@ class KeyedReady:
         """Have the next claim ask what others have inserted."""
         for lanes in self.lanes.values():
             lanes.expect_arrivals()
+
+    def take_back(self, waiter: Waiter) -> None:
+        """Have searches find a task that has left its waiting line."""
+        if (lanes := self.lanes.get(waiter.type)) is not None:
+            lanes.add(waiter.limit_key, waiter.place)
 
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
@@ -98,10 +106,10 @@ class KeyedReady:
         if self._has_index is False:
             return None
         lanes = self.lanes.get(name)
-        if lanes is None or lanes.is_empty:
+        if lanes is None or (lanes.is_empty and name not in self.lines.types):
             from durable_queue._engine.limits.lanes import Lanes  # noqa: PLC0415 - most programs have no limit keys
 
-            lanes = self.lanes[name] = Lanes(name)
+            lanes = self.lanes[name] = Lanes(name, self.lines.waiters)
         if await lanes.refresh(tx):
             return lanes
         self._has_index = False
@@ -230,7 +238,10 @@ class _Search:
     def _best_of(
         self, key: str, made_ready: Sequence[StoredTask], limit: int, without: Collection[str]
     ) -> list[StoredTask]:
-        stored = (task for task in self._stored.get(key, ()) if task.id not in self._tx.records)
+        records, waiters = self._tx.records, self._ready.lines.waiters
+        stored = (
+            task for task in self._stored.get(key, ()) if not (task.id in records or task.id in waiters)
+        )
         tasks = [task for task in (*stored, *made_ready) if task.id not in without]
         return nsmallest(min(limit, self._wanted(key)), tasks, key=ready_key) if tasks else []
 

@@ -1,4 +1,4 @@
-"""Lanes: the ready tasks of one type, in a line for each key of `limit_by`.
+"""Lanes: the ready tasks of one type, in a lane for each key of `limit_by`.
 
 The tasks stay in the storage. Only the place at which each lane begins is kept here, so a claim finds the best lanes
 without reading the backlog of another, and without looking at the lanes that have to wait (S14.12).
@@ -22,16 +22,18 @@ class Lanes:
     """The keys of one type that have ready tasks; a key without any takes no memory.
 
     No stored task lies before the head of its lane. A head that is too early only costs a read, which corrects it.
+    The tasks whose ids are in `left_out` do not count, until `add` is called for them.
 
     Attributes:
         unknown: the places of the ready tasks whose key is not stored.
         has_arrivals: whether others may have inserted tasks since the last `refresh`.
     """
 
-    def __init__(self, task_type: str) -> None:
+    def __init__(self, task_type: str, left_out: Container[str]) -> None:
         self.unknown = SortedSet()
         self.has_arrivals = True
         self._type = task_type
+        self._left_out = left_out
         self._heads: dict[str, ReadyKey] = {}
         # Each lane is in one of the next three.
         self._open = SortedList()  # rows: (head, key)
@@ -63,7 +65,7 @@ class Lanes:
             if found is None:
                 return False
             for count, (key, place) in enumerate(found.heads, 1):
-                self._add(key, place)
+                self.add(key, place)
                 if count % READ_BATCH == 0:
                     await checkpoint()
         except BaseException:
@@ -115,7 +117,7 @@ class Lanes:
             found[str(task.limit_key)].append(task)
         for key, tasks in found.items():
             places = list(map(ready_key, tasks))
-            self._move(key, places[0] if places else None)
+            self._move(key, self._head_among(places, is_all=len(places) < depth))
             if places:
                 self._read[key] = places, len(places) < depth
         return found
@@ -127,8 +129,7 @@ class Lanes:
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
         for key, (places, is_all) in self._read.items():
-            unchanged = (place for place in places if place[-1] not in tx.records)
-            self._move(key, next(unchanged, None if is_all else places[-1]))
+            self._move(key, self._head_among(places, tx.records, is_all=is_all))
         self._read.clear()
         for task in tx.records.values():
             if task is None or task.type != self._type:
@@ -136,11 +137,19 @@ class Lanes:
             if self.unknown:
                 self.unknown.discard(ready_key(task))
             if is_eligible(task, tx.now):
-                self._add(task.limit_key, ready_key(task))
+                self.add(task.limit_key, ready_key(task))
             elif can_be_claimed(task) and (due := task.next_attempt_at) is not None:
                 self._until = min(due, self._until or due)
 
-    def _add(self, key: str | None, place: ReadyKey) -> None:
+    def _head_among(
+        self, places: Sequence[ReadyKey], changed: Container[str] = (), *, is_all: bool
+    ) -> ReadyKey | None:
+        """Return the head of a lane, given its first places and the ids of the tasks that have changed since."""
+        left = (place for place in places if not (place[-1] in changed or place[-1] in self._left_out))
+        return next(left, None if is_all else places[-1])
+
+    def add(self, key: str | None, place: ReadyKey) -> None:
+        """Take note of a ready task."""
         if key is None:
             self.unknown.add(place)
         elif key not in self._heads or place < self._heads[key]:

@@ -102,6 +102,27 @@ class ClaimLimits:
             self._taken[rate.name, key] += 1
         return True
 
+    def line_for(self, task: StoredTask) -> tuple[Hashable, int] | None:
+        """Return the cause and the opening time of a line, if a task waits for its key of a rate with `key_of`.
+
+        The other limits need no lines, because a claim does not read the types and lanes that they keep back.
+        """
+        task_type = self._registry.types.get(task.type)
+        # A hit in the cache does not wait for a rate, so `complete_hits` has to see such a task.
+        if task_type is None or task_type.cache:
+            return None
+        for rate, key in keys_of(task, task_type, [rate for rate in self._rates if rate.has_key_of]):
+            if not rate.room(key, self._taken[rate.name, key], self.now):
+                # If only reserved starts use the rate up, any of them may be given back before the next claim.
+                return (rate.name, key), rate.used_up_until(key, self.now) or self.now
+        return None
+
+    def hold_back_types(self, until: Mapping[str, int]) -> None:
+        """Take note of ready tasks that the claim will not read, given the time of the first one for each type."""
+        for name, time in until.items():
+            if not self.is_closed(name):
+                self.hold_back(time)
+
     def obstacles(self, task: StoredTask) -> list[Obstacle]:
         """Return the limits, gates and rates that keep a ready task from starting now."""
         keys = keys_of(task, self._registry.types.get(task.type), self._rates)

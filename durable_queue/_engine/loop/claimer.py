@@ -11,9 +11,11 @@ from durable_queue._core.keys import Successors
 from durable_queue._core.precedence import Ahead
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
+from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._ordering import is_eligible, is_expired
+from durable_queue.clock import EPOCH
 from durable_queue.tasks import StoredTask, TaskStatus
 
 LONG_WAIT = timedelta(minutes=1)
@@ -26,6 +28,7 @@ class Claimer:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._successors = Successors()
+        self._latest, self._registrations = EPOCH, 0
 
     def free_slots(self, being_freed: int = 0, single: Batch | None = None) -> int:
         """Return how many tasks may be claimed now.
@@ -65,10 +68,13 @@ class Claimer:
             # If the answer came during a search, that would miss the new type's limits. The answer wakes the worker.
             parts.timers.nothing_is_ready(tx.now)
             return
-        if parts.services.cache.is_used and await self._complete_hits(tx):
+        if parts.services.cache.is_used and await self._complete_hits(tx, batch):
             return
         limits = parts.slots.limits(batch.attempts) if parts.limiter.is_limited else None
         parts.precedence.begin_claims()
+        self._open_lines(tx, batch)
+        if limits is not None and parts.lines.waiters:
+            limits.hold_back_types(parts.lines.next_openings())
         batch.claimed = await claim_next(
             tx,
             parts.batching.most_claims(free_slots),
@@ -78,6 +84,7 @@ class Claimer:
             limits=limits,
             keyed=parts.keyed.claims(tx, limits) if limits and parts.keyed.types else None,
             without=parts.failed.claims if parts.failed.waiting else (),
+            lines=parts.lines,
             successors=self._successors,
             begin_resolving=None if parts.resolver is None else parts.resolver.begin,
         )
@@ -89,16 +96,27 @@ class Claimer:
         if wrote_only_outcomes and not parts.timers.was_woken_since(generation):
             parts.timers.nothing_is_ready(tx.now)
 
+    def _open_lines(self, tx: Transaction, batch: Batch) -> None:
+        """Open the lines whose causes may have ended."""
+        parts = self._parts
+        if parts.lines.waiters:
+            # A clock that goes back makes ready tasks wait again, and a registration may change any rule.
+            if tx.now < self._latest or self._registrations != parts.registry.registrations:
+                parts.lines.open_all()
+            parts.lines.open_due(microseconds(parts.clock))
+            parts.precedence.open_lines(tx, self._running(batch))
+        self._latest, self._registrations = tx.now, parts.registry.registrations
+
+    def _running(self, batch: Batch, claimed: Sequence[StoredTask] = ()) -> Iterator[StoredTask]:
+        """Yield the tasks that run once the outcomes of a batch and some claims are stored."""
+        yield from (one.task for one in self._parts.slots.attempts.values() if one not in batch.attempts)
+        yield from claimed
+
     async def _keeps_back(
         self, tx: Transaction, batch: Batch, task: StoredTask, claimed: Sequence[StoredTask] = ()
     ) -> bool:
         """Whether a ready task has to let another go first, once the outcomes and claims of a batch are stored."""
-
-        def running() -> Iterator[StoredTask]:
-            yield from (one.task for one in self._parts.slots.attempts.values() if one not in batch.attempts)
-            yield from claimed
-
-        ahead = await self._parts.precedence.keeps_back(tx, task, running())
+        ahead = await self._parts.precedence.keeps_back(tx, task, self._running(batch, claimed))
         if ahead is not None and ahead.why == "last_run":
             self._parts.log.waits_for_last_run(task, ahead.task)
         elif ahead is not None:
@@ -118,10 +136,14 @@ class Claimer:
         elif ahead.why == "earlier_run" and task.schedule is not None:
             task_type.notices.warn(notices.schedule_waits_for_retry(task.schedule.name, other.id))
 
-    async def _complete_hits(self, tx: Transaction) -> bool:
+    async def _complete_hits(self, tx: Transaction, batch: Batch) -> bool:
         """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""
         # After a refused write, tasks are tried one by one.
         if self._parts.failed.take_turn_without_hits() or self._parts.failed.waiting:
+            return False
+        self._open_lines(tx, batch)
+        # A task in an open line may come first, and may write a file that a hit relies on.
+        if self._parts.lines.has_open:
             return False
         return await complete_hits(tx, self._parts.ready, self._parts.services.cache)
 

@@ -25,7 +25,8 @@ from collections.abc import Callable
 from functools import partial
 
 from durable_queue._boundary import StorageBoundary
-from durable_queue._core.claims import HITS_PER_WRITE, ReadyCache
+from durable_queue._core.claims import HITS_PER_WRITE
+from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.batch import Batch, Batching

@@ -6,10 +6,11 @@ import math
 from collections.abc import Collection, Iterable
 from datetime import datetime
 
-from durable_queue._core.claims import ReadyCache
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
+from durable_queue._core.lines import WaitingLines
 from durable_queue._core.precedence import Precedence
+from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.recovery import replan_batch, review
 from durable_queue._core.reviving import revive_for
 from durable_queue._core.scheduling import TaskFactory, plan_next_runs
@@ -51,6 +52,7 @@ class Housekeeping:
         *,
         ready: ReadyCache,
         keyed: KeyedReady,
+        lines: WaitingLines,
         precedence: Precedence,
         undeclared: UndeclaredSchedules,
         resolver: Resolver | None,
@@ -62,6 +64,7 @@ class Housekeeping:
         self._timers = timers
         self._ready = ready
         self._keyed = keyed
+        self._lines = lines
         self._precedence = precedence
         self._undeclared = undeclared
         self._factories: dict[str, TaskFactory] = {}
@@ -93,6 +96,7 @@ class Housekeeping:
             self._ready.clear()
             if inserted is None:
                 self._keyed.clear()
+                self._lines.clear()
                 self._precedence.clear()
             else:
                 self._keyed.expect_arrivals()

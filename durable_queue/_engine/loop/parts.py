@@ -15,8 +15,9 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 import cattrs
 
 from durable_queue._boundary import StorageBoundary
-from durable_queue._core.claims import ReadyCache
+from durable_queue._core.lines import Waiter, WaitingLines
 from durable_queue._core.precedence import Precedence
+from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
@@ -146,10 +147,14 @@ class Parts(ABC):
         )
 
         # What the worker has yet to write
-        self.ready = ready = ReadyCache(storage, slots.most, slots.attempts)
-        self.keyed = keyed = KeyedReady(registry, limiter.keyed_types)
+        self.lines = lines = WaitingLines(on_join=self._leave_out, on_return=self._take_back)
+        self.ready = ready = ReadyCache(storage, slots.most, slots.attempts, lines)
+        self.keyed = keyed = KeyedReady(registry, limiter.keyed_types, lines)
         self.precedence = precedence = Precedence(
-            is_gated=limiter.is_gated, runs_alone=limiter.runs_alone, interruption_of=registry.interruption_of
+            lines,
+            is_gated=limiter.is_gated,
+            runs_alone=limiter.runs_alone,
+            interruption_of=registry.interruption_of,
         )
         self.undeclared = UndeclaredSchedules(clock)
         self.housekeeping = Housekeeping(
@@ -159,6 +164,7 @@ class Parts(ABC):
             timers,
             ready=ready,
             keyed=keyed,
+            lines=lines,
             precedence=precedence,
             undeclared=self.undeclared,
             resolver=self.resolver,
@@ -179,6 +185,13 @@ class Parts(ABC):
         """Have this many slots from now on; safe to call from any thread."""
         self.ready.resize(count)
         self.slots.fix_count(count)
+
+    def _leave_out(self, waiter: Waiter) -> None:
+        self.ready.leave_out(waiter.id)
+
+    def _take_back(self, waiter: Waiter) -> None:
+        self.ready.take_back(waiter.id)
+        self.keyed.take_back(waiter)
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

@@ -60,7 +60,7 @@ class Worker:
         parts.slots.stop()
         if parts.hooks.observer is not None:
             parts.hooks.observer.stopped()
-        for part in (parts.ready, parts.keyed, parts.precedence, parts.progress, parts.failed):
+        for part in (parts.ready, parts.keyed, parts.lines, parts.precedence, parts.progress, parts.failed):
             part.clear()
 
     @property
@@ -93,8 +93,7 @@ class Worker:
         if has_work:
             return Batch(parts.slots.take_ended(parts.batching.most_outcomes))
         if not parts.slots.attempts:
-            # There is time for a fresh read before the next claim.
-            parts.ready.clear()
+            parts.ready.note_idle()
         return None
 
     async def decide(self, batch: Batch, tx: Transaction) -> None:
@@ -111,8 +110,8 @@ class Worker:
 
     async def _conclude_attempts(self, batch: Batch, tx: Transaction) -> dict[str, StoredTask]:
         """Put the outcomes into the transaction, and return the tasks that have ended for good, by id."""
-        if batch.attempts and self._parts.limiter.holds_back:
-            # Tasks of the same types may be waiting for these attempts to end.
+        if batch.attempts and (self._parts.limiter.holds_back or self._parts.precedence.holds_back):
+            # Ready tasks may be waiting for these attempts to end.
             self._parts.timers.note_may_be_ready()
         settings, finished = self._parts.settings, {}
         for attempt in batch.attempts:
@@ -162,7 +161,9 @@ class Worker:
             parts.timers.observe(tx)
             parts.ready.observe(tx)
             parts.precedence.observe(tx)
-            if parts.precedence.holds_back and tx.records:
+            if parts.lines.waiters:
+                parts.lines.observe(tx)
+            if tx.records and (parts.precedence.holds_back or (parts.lines.waiters and parts.lines.has_open)):
                 # The task that another was waiting for may have ended, or may be held now.
                 parts.timers.note_may_be_ready()
             if parts.keyed.types:

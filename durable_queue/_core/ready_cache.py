@@ -1,0 +1,147 @@
+"""The head of the stored ready order, kept in memory between claims."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Collection
+from collections.abc import Set as AbstractSet
+from datetime import datetime
+
+from durable_queue._boundary import StorageBoundary
+from durable_queue._core.lines import WaitingLines
+from durable_queue._core.transaction import Transaction
+from durable_queue._ordering import ready_key
+from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask
+
+MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
+"""How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
+
+
+class ReadyCache:
+    """The head of the stored ready order, so that most claims need no read.
+
+    It follows each write of the queue, and is cleared whenever the storage may have changed in another way. It stays
+    empty if the storage cannot read ahead. Its answers leave out the tasks that wait in `lines`.
+
+    Attributes:
+        childless: ids of ready and running tasks without dependents: their end has nothing to settle.
+    """
+
+    def __init__(
+        self,
+        storage: StorageBoundary,
+        slots: int = 0,
+        running: Collection[str] = (),
+        lines: WaitingLines | None = None,
+    ) -> None:
+        self.childless: set[str] = set()
+        self._storage = storage
+        self.resize(slots)
+        self._running = running
+        self._lines = lines
+        self._left_out: dict[str, StoredTask] = {}
+        self._order: list[StoredTask] = []
+        self._by_id: dict[str, StoredTask] = {}
+        self._as_of: datetime | None = None
+        self._until: datetime | None = None
+        self._is_all = False
+        self._generation = 0
+
+    def resize(self, slots: int) -> None:
+        """Read enough for this many slots from the next read on."""
+        self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
+
+    def clear(self) -> None:
+        """Drop everything."""
+        self._generation += 1
+        self._as_of = None
+        self._order.clear()
+        self._by_id.clear()
+        self._left_out.clear()
+        self.childless.clear()
+
+    def note_idle(self) -> None:
+        """Have the next claim read afresh, because there is time. Not if that read would have to pass many tasks."""
+        if self._lines is None or len(self._lines.waiters) < MIN_AHEAD:
+            self.clear()
+
+    def leave_out(self, task_id: str) -> None:
+        """Take a task that has joined a line out of the order."""
+        if (cached := self._by_id.pop(task_id, None)) is not None:
+            del self._order[bisect_left(self._order, ready_key(cached), key=ready_key)]
+            self._left_out[task_id] = cached
+
+    def take_back(self, task_id: str) -> None:
+        """Have the next `get` find a task that has left its line."""
+        if self._as_of is not None and task_id in self._left_out:
+            self._insert(self._left_out.pop(task_id), self._as_of, is_new=False)
+        else:
+            self.clear()
+
+    async def get_of_types(
+        self, now: datetime, limit: int, skipped: AbstractSet[str], types: Collection[str]
+    ) -> list[StoredTask]:
+        """Return what `get` does, for some types only. This always reads the storage."""
+        if self._lines is not None and any(name in types for name in self._lines.types):
+            return (await self._storage.read_past(now, limit, self._lines.waiters.keys(), types=types)).tasks
+        return await self._storage.get_ready_beyond(now, limit, skipped, types)
+
+    async def get(
+        self, now: datetime, limit: int, skipped: AbstractSet[str] = frozenset()
+    ) -> list[StoredTask]:
+        """Return the next stored tasks in ready order; not only skipped ones, if there are others within the limit."""
+        if (
+            self._as_of is not None
+            # After the clock has gone back, a task that was due may not be due any more.
+            and self._as_of <= now
+            and (self._until is None or now < self._until)
+            and (self._is_all or len(self._order) >= limit)
+        ):
+            self._as_of = now
+            return self._order[:limit]
+        if not self._storage.can_read_ahead:
+            return await self._storage.get_ready_beyond(now, limit, skipped)
+        generation = self._generation
+        if self._lines is not None and self._lines.waiters:
+            head = await self._storage.read_past(now, max(limit, self._size), self._lines.waiters.keys())
+        else:
+            head = await self._storage.read_ahead(now, max(limit, self._size))
+        # If another queue has written during the read, the answer serves this transaction only.
+        if generation == self._generation:
+            self._order = list(head.tasks)
+            self._by_id = {task.id: task for task in head.tasks}
+            self.childless.intersection_update([*self._running, *self._left_out])
+            self.childless.update(self._by_id.keys() - head.with_dependents)
+            self._as_of, self._until, self._is_all = now, head.until, head.is_all
+        return head.tasks[:limit]
+
+    def observe(self, tx: Transaction) -> None:
+        """Follow a transaction that has been written."""
+        if self._as_of is None:
+            return
+        order = self._order
+        for task_id, task in tx.records.items():
+            if (cached := self._by_id.pop(task_id, None)) is not None:
+                del order[0 if order[0] is cached else bisect_left(order, ready_key(cached), key=ready_key)]
+            elif task_id in self._left_out:
+                del self._left_out[task_id]
+            if task is None or task.status in TERMINAL_STATUSES:
+                self.childless.discard(task_id)
+            elif task.status in CLAIMABLE_STATUSES and not task.held:
+                self._insert(task, self._as_of, is_new=task_id in tx.new)
+        self.childless.difference_update(tx.by_dependency)
+
+    def _insert(self, task: StoredTask, as_of: datetime, *, is_new: bool) -> None:
+        due = task.next_attempt_at
+        if due is not None and due > as_of:
+            self._until = min(due, self._until or due)
+        elif self._is_all or (self._order and ready_key(task) < ready_key(self._order[-1])):
+            insort(self._order, task, key=ready_key)
+            self._by_id[task.id] = task
+            if is_new:
+                self.childless.add(task.id)
+            if len(self._order) > 2 * self._size:
+                dropped = self._order.pop()
+                del self._by_id[dropped.id]
+                self.childless.discard(dropped.id)
+                self._is_all = False
