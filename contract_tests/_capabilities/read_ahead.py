@@ -82,7 +82,12 @@ class AheadArea(ContractBase):
             await fill(storage, *ready[::-1], late, in_status(TaskStatus.WAITING, depends_on=("t4",)))
             # The default can give no more than `get_ready`, which may stop after one record (C5.7).
             may_stop_early = len(await storage.get_ready(T0, 100)) < len(ready)
-            passed = [set(), {"t9", "t8", "t7", "t6", "unknown"}, {"t8", "t5", "due"}, set(ids(ready))]
+            passed: list[set[str]] = [
+                set(),
+                {"t9", "t8", "t7", "t6", "unknown"},
+                {"t8", "t5", "due"},
+                set(ids(ready)),
+            ]
             for left_out, types, limit in product(passed, [None, ["a"], ["a", "b"], []], [1, 2, 100]):
                 head = await storage.read_past(T0, limit, left_out, types=types)
                 others = [

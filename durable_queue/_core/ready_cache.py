@@ -40,6 +40,8 @@ class ReadyCache:
         self._running = running
         self._lines = lines
         self._left_out: dict[str, StoredTask] = {}
+        # The types whose ready tasks are all in lines, each with the span of time for which that is known.
+        self._only_waiters: dict[str, tuple[datetime, datetime | None]] = {}
         self._order: list[StoredTask] = []
         self._by_id: dict[str, StoredTask] = {}
         self._as_of: datetime | None = None
@@ -58,6 +60,7 @@ class ReadyCache:
         self._order.clear()
         self._by_id.clear()
         self._left_out.clear()
+        self._only_waiters.clear()
         self.childless.clear()
 
     def note_idle(self) -> None:
@@ -73,6 +76,7 @@ class ReadyCache:
 
     def take_back(self, task_id: str) -> None:
         """Have the next `get` find a task that has left its line."""
+        self._only_waiters.clear()
         if self._as_of is not None and task_id in self._left_out:
             self._insert(self._left_out.pop(task_id), self._as_of, is_new=False)
         else:
@@ -81,10 +85,25 @@ class ReadyCache:
     async def get_of_types(
         self, now: datetime, limit: int, skipped: AbstractSet[str], types: Collection[str]
     ) -> list[StoredTask]:
-        """Return what `get` does, for some types only. This always reads the storage."""
-        if self._lines is not None and any(name in types for name in self._lines.types):
-            return (await self._storage.read_past(now, limit, self._lines.waiters.keys(), types=types)).tasks
-        return await self._storage.get_ready_beyond(now, limit, skipped, types)
+        """Return what `get` does, for some types only. These tasks are not cached."""
+        lines = self._lines
+        if lines is None or not (with_lines := [name for name in lines.types if name in types]):
+            return await self._storage.get_ready_beyond(now, limit, skipped, types)
+        if all(self._has_only_waiters(name, now) for name in with_lines):
+            others = set(types).difference(with_lines)
+            return await self._storage.get_ready_beyond(now, limit, skipped, others) if others else []
+        generation = self._generation
+        head = await self._storage.read_past(now, limit, lines.waiters.keys(), types=types)
+        if head.is_all and generation == self._generation:
+            for name in set(with_lines).difference(task.type for task in head.tasks):
+                self._only_waiters[name] = now, head.until
+        return head.tasks
+
+    def _has_only_waiters(self, task_type: str, now: datetime) -> bool:
+        if task_type not in self._only_waiters:
+            return False
+        since, until = self._only_waiters[task_type]
+        return since <= now and (until is None or now < until)
 
     async def get(
         self, now: datetime, limit: int, skipped: AbstractSet[str] = frozenset()
@@ -117,6 +136,10 @@ class ReadyCache:
 
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
+        if self._only_waiters and any(
+            task and task.type in self._only_waiters for task in tx.records.values()
+        ):
+            self._only_waiters.clear()
         if self._as_of is None:
             return
         order = self._order

@@ -242,13 +242,19 @@ def read_past(
 
 def _ids_past(session: Session, limit: int, ids: AbstractSet[str], task_type: str | None) -> list[str]:
     """Return the first ready ids of one type or of all, without some. ``NOT IN`` would take twice as long."""
-    statement, fixed = (
-        (queries.READY_IDS, ()) if task_type is None else (queries.READY_IDS_OF_TYPE, (task_type,))
-    )
-    first: list[str] = json.loads(scalar(session, statement, (*fixed, limit)))
+    first = _ready_ids(session, limit, task_type)
     if len(first) == limit and not ids.isdisjoint(first):
-        first = json.loads(scalar(session, statement, (*fixed, limit + len(ids))))
+        first = _ready_ids(session, limit + len(ids), task_type)
     return list(filterfalse(ids.__contains__, first))[:limit]
+
+
+def _ready_ids(session: Session, limit: int, task_type: str | None) -> list[str]:
+    if task_type is None:
+        text = scalar(session, queries.READY_IDS, (limit,))
+    else:
+        text = scalar(session, queries.READY_IDS_OF_TYPE, (task_type, limit))
+    ids: list[str] = json.loads(text)
+    return ids
 
 
 def _head_of_rows(session: Session, rows: Sequence[Row], *, is_all: bool) -> ReadyHead | None:

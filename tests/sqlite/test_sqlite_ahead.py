@@ -73,6 +73,7 @@ async def test_unreadable_rows_hide_nothing(storage, path, limit):
     assert head.is_all is (limit > 3)
     assert limit < 2 or "t21" in head.with_dependents
     assert len(await storage.take_unreadable()) == 20
+    assert (await storage.read_past(T0, limit, {"t20"})).tasks == records[21 : 21 + limit]
 
 
 async def test_an_unreadable_row_is_not_known_by_heart(storage, path):

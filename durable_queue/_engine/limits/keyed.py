@@ -60,6 +60,10 @@ class KeyedReady:
         if (lanes := self.lanes.get(waiter.type)) is not None:
             lanes.add(waiter.limit_key, waiter.place)
 
+    def has_only_waiters(self, name: str) -> bool:
+        """Whether the lanes of a type are empty because its ready tasks are all in waiting lines."""
+        return self.lanes[name].is_empty and name in self.lines.types
+
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
         self._drop_if_outdated(tx.now)
@@ -106,7 +110,7 @@ class KeyedReady:
         if self._has_index is False:
             return None
         lanes = self.lanes.get(name)
-        if lanes is None or (lanes.is_empty and name not in self.lines.types):
+        if lanes is None or (lanes.is_empty and not self.has_only_waiters(name)):
             from durable_queue._engine.limits.lanes import Lanes  # noqa: PLC0415 - most programs have no limit keys
 
             lanes = self.lanes[name] = Lanes(name, self.lines.waiters)
@@ -135,8 +139,9 @@ class KeyedClaims:
 
     @property
     def has_ready(self) -> bool:
-        """Whether such tasks were ready when they were last asked for."""
-        return bool(self._ready.lanes or self._ready.walked)
+        """Whether such tasks were ready, and in no waiting line, when they were last asked for."""
+        ready = self._ready
+        return bool(ready.walked) or not all(map(ready.has_only_waiters, ready.lanes))
 
     def keep_only(self, ready_types: Collection[str]) -> None:
         """Take note that no other type has ready tasks."""

@@ -24,6 +24,13 @@ class ReadsAheadByAge(Memory):
 
 
 @breaks("ahead")
+class CountsWhatItReadsPast(Memory):
+    async def read_past(self, now, limit, ids, *, types=None):
+        head = await super().read_past(now, limit, set(), types=types)
+        return attrs.evolve(head, tasks=[task for task in head.tasks if task.id not in ids])
+
+
+@breaks("ahead")
 class ReadsAheadWhatIsHeld(Memory):
     async def read_ahead(self, now, limit):
         held = [task for task in await self.get_pending() if task.held]
