@@ -50,6 +50,11 @@ _MARK_KEY = "$float"
 _MARK_BEGINNING = f'{{"{_MARK_KEY}": '
 _STRING_OR_CONSTANT = r'"(?:[^"\\]|\\.)*+"|NaN|-?Infinity'
 
+_LONG_STRING = 4096
+_quoted = json.encoder.encode_basestring
+# The backslash comes first, because the other escapes contain one.
+_ESCAPES = [(character, _quoted(character)[1:-1]) for character in ("\\", '"', *map(chr, range(32)))]
+
 _SHORT_INT = 10**9
 _INT_BOUND = 10**DIGIT_LIMIT
 
@@ -71,7 +76,7 @@ class JsonText(str):
 set_module("durable_queue.serialization", JsonText)
 
 
-def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> JsonText:
+def encode(value: object, *, checked: bool = False, sort_keys: bool = False, longest: int = 0) -> JsonText:
     """Return the canonical text of a value made of dict, list, str, int, float, bool and None.
 
     The scalars of numpy count as those of Python.
@@ -80,6 +85,7 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> 
         value: the value.
         checked: whether the caller knows that it would pass `check`.
         sort_keys: whether equal values must give the same text, whatever the order of their dicts.
+        longest: for a value of few strings, the length of the longest. It only chooses the faster way.
 
     Returns:
         Text that decodes to an equal value of the same types.
@@ -89,7 +95,7 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> 
     """
     if not checked:
         check(value)
-    text = unlimited_text(value, sort_keys=sort_keys)
+    text = unlimited_text(value, sort_keys=sort_keys, longest=longest)
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError:
@@ -101,10 +107,11 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False) -> 
     return JsonText(text)
 
 
-def unlimited_text(value: object, *, sort_keys: bool = False) -> str:
+def unlimited_text(value: object, *, sort_keys: bool = False, longest: int = 0) -> str:
     """Return the canonical text of a value that has passed `check` or has been decoded, whatever its size."""
+    unsorted = _chunks if longest < _LONG_STRING else _chunks_of_long_strings
     try:
-        return "".join((_sorted_chunks if sort_keys else _chunks)(value, False))
+        return "".join((_sorted_chunks if sort_keys else unsorted)(value, False))
     except ValueError:  # it has NaN or an infinity
         text = json.dumps(
             value, sort_keys=sort_keys, separators=(",", ":"), ensure_ascii=False, default=_plain
@@ -125,7 +132,8 @@ def decode(text: str) -> Any:
         PayloadError: the text is not JSON; the message does not repeat it.
     """
     try:
-        if _MARK_BEGINNING in text:
+        # The search for a single character is thirty times as fast.
+        if "$" in text and _MARK_BEGINNING in text:
             # No string can hold a mark, because its quotes would be escaped.
             for name in _NOT_FINITE:
                 text = text.replace(_mark(name), name)
@@ -199,7 +207,19 @@ def _plain(value: Any) -> Any:
     return value.item()
 
 
-def _make_encoder(*, sort_keys: bool) -> Callable[[object, bool], Iterable[str]]:
+def _quoted_by_replacing(string: str) -> str:
+    """Return the JSON of a string. For long ASCII text, replacing takes a third of the time of the json module."""
+    if len(string) < _LONG_STRING or not string.isascii():
+        return _quoted(string)
+    for character, escape in _ESCAPES:
+        if character in string:
+            string = string.replace(character, escape)
+    return f'"{string}"'
+
+
+def _make_encoder(
+    *, sort_keys: bool, quoted: Callable[[str], str] = _quoted
+) -> Callable[[object, bool], Iterable[str]]:
     """Return a function like `JSONEncoder.iterencode` for values that have passed `check`."""
     encoder = json.JSONEncoder(
         sort_keys=sort_keys, separators=(",", ":"), ensure_ascii=False, allow_nan=False, default=_plain
@@ -207,7 +227,7 @@ def _make_encoder(*, sort_keys: bool) -> Callable[[object, bool], Iterable[str]]
     try:
         # The same options, without the check for cycles. This is not a documented interface, hence the fallback.
         return json.encoder.c_make_encoder(  # type: ignore[attr-defined, no-any-return]
-            None, encoder.default, json.encoder.encode_basestring, None, ":", ",", sort_keys, False, False
+            None, encoder.default, quoted, None, ":", ",", sort_keys, False, False
         )
     except (AttributeError, TypeError):
         return encoder.iterencode
@@ -216,6 +236,7 @@ def _make_encoder(*, sort_keys: bool) -> Callable[[object, bool], Iterable[str]]
 # The json module would build these on every call, which costs more than converting a small payload: up to 9% of the
 # instructions of an enqueue.
 _chunks = _make_encoder(sort_keys=False)
+_chunks_of_long_strings = _make_encoder(sort_keys=False, quoted=_quoted_by_replacing)
 _sorted_chunks = _make_encoder(sort_keys=True)
 _decoder = json.JSONDecoder(parse_float=_finite, parse_constant=_refuse_constant)
 _decoder_of_constants = json.JSONDecoder(parse_float=_finite, parse_constant=_NOT_FINITE.__getitem__)

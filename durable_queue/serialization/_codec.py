@@ -36,7 +36,7 @@ from durable_queue.serialization._zones import OnLostZone
 
 _T = TypeVar("_T")
 
-_MAX_SHORT_STRING = 2**16
+_MAX_SHORT_STRING = 2**20
 _MAX_SMALL_NUMBER = 2**64
 _CONTAINERS = frozenset({list, tuple, dict})
 _NATIVE_PATH = type(Path())
@@ -205,9 +205,9 @@ class ClassCodec(Generic[_T]):
         problem: tuple[str, str]
         facts: Facts = {}
         try:
-            value = self._small_scalars(task)
+            value, longest = self._small_scalars(task)
             if value is not None:
-                text = json_text.encode(value, checked=True)
+                text = json_text.encode(value, checked=True, longest=longest)
                 again = self._from_scalars(value) if self._paths else self.task_class(**value)
                 may_lose_state = self._may_hide_state is not None and self._may_hide_state(task)
                 # Scalars and paths have a single truth value, and this is the usual task.
@@ -264,21 +264,23 @@ class ClassCodec(Generic[_T]):
             return task
         raise PayloadError(*problem)
 
-    def _small_scalars(self, task: _T) -> dict[str, Any] | None:
-        """Return the JSON of a task that needs neither hooks nor `json_text.check`, or None for any other."""
+    def _small_scalars(self, task: _T) -> tuple[dict[str, Any] | None, int]:
+        """Return the JSON of a task and the length of its longest string; None if it needs hooks or a check."""
         if self._scalars is None:
-            return None
-        fields = {}
+            return None, 0
+        fields, longest = {}, 0
         for name, kind in self._scalars.items():
             value = getattr(task, name)
             if kind is Path and type(value) is _NATIVE_PATH:
                 value = write_path(value)
             elif type(value) is not kind:
-                return None
-            if not (len(value) < _MAX_SHORT_STRING if type(value) is str else abs(value) < _MAX_SMALL_NUMBER):
-                return None
+                return None, 0
+            if type(value) is str:
+                longest = max(longest, len(value))
+            elif not abs(value) < _MAX_SMALL_NUMBER:
+                return None, 0
             fields[name] = value
-        return fields
+        return fields if longest < _MAX_SHORT_STRING else None, longest
 
     def _from_scalars(self, value: dict[str, Any]) -> _T:
         if self._paths:

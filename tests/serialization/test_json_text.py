@@ -169,3 +169,13 @@ def test_the_text_is_the_same_without_the_c_encoder(monkeypatch):
 def test_public_classes_name_the_public_module():
     """Pickles of records refer to `JsonText` by its module, so that must be one that does not move."""
     assert {JsonText.__module__, PayloadCodec.__module__} == {"durable_queue.serialization"}
+
+
+@pytest.mark.parametrize("end", ["", "é😀", '\\n\\\\"'])
+def test_a_long_string_has_the_text_that_the_json_module_gives(end):
+    """S2.2: every ASCII character is among it."""
+    value = {"short": "\n", "long": "".join(map(chr, range(128))) * 100 + end}
+
+    text = json_text.encode(value, longest=len(value["long"]))
+
+    assert text == json.dumps(value, ensure_ascii=False, separators=(",", ":"))

@@ -50,7 +50,19 @@ class Moving:
             self.file /= "below"
 
 
-TEXTS = ["", "a", "/a/../b", "//a", "a//b/", "é😀", 'a"\\\n\0', "a\udcff", "a\ud800", "x" * 2**16]
+TEXTS = [
+    "",
+    "a",
+    "/a/../b",
+    "//a",
+    "a//b/",
+    "é😀",
+    'a"\\\n\0',
+    "a\udcff",
+    "a\ud800",
+    "x" * 2**16,
+    "x" * 2**20,
+]
 URIS = ["file://a", "file://a%FF", "file:///a%20b"]
 # Only Python 3.11 takes such a name, and the path then differs from its own copy.
 UNNORMALIZED = [Path("a/b").with_name("./c")] if sys.version_info < (3, 12) and os.name == "posix" else []
