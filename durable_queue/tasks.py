@@ -644,7 +644,9 @@ def _format_utc(instant: datetime) -> str:
 
 def to_micros(instant: datetime) -> int:
     """Return an instant as whole microseconds since 1970, exactly."""
-    return (instant - EPOCH) // _MICROSECOND
+    span = instant - EPOCH
+    # Dividing one timedelta by another takes twice as long, and every write comes here.
+    return (span.days * 86_400 + span.seconds) * 1_000_000 + span.microseconds
 
 
 def from_micros(micros: int) -> datetime:

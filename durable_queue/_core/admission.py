@@ -114,6 +114,9 @@ async def admit(
         TaskNotFoundError: a dependency is neither a draft nor stored.
         TaskStateError: a task of another type holds the deduplication key of an output.
     """
+    if len(drafts) == 1 and not ids_may_repeat and _stands_alone(draft := drafts[0]):
+        record = _numbered(tx, draft, created_at, await tx.take_sequences())
+        return {draft.name: tx.put(record, TaskEnqueued).id}
     if drafts and drafts[0].is_keyed and (stored_ids := await _find_keyed_graph(tx, drafts)):
         return stored_ids
     keyed = {draft.record.id for draft in drafts if draft.record.key is not None}
@@ -137,6 +140,22 @@ async def admit(
         await admission.revive_asked_for(idle, spawner)
         await admission.revive_inputs(idle)
     return admission.id_of
+
+
+def _stands_alone(draft: Draft) -> bool:
+    """Whether a draft has no key and no relation to another task, so that nothing has to be read for it."""
+    record = draft.record
+    has_key = draft.is_keyed or record.key is not None or record.deduplication_key is not None
+    return not (has_key or draft.is_input or record.depends_on)
+
+
+def _numbered(tx: Transaction, draft: Draft, created_at: datetime, sequence: int) -> StoredTask:
+    """Return the record of a draft with its place in the order; refuse metadata that the storage would drop."""
+    if draft.record.metadata_text is not None and not tx.storage.keeps_metadata:
+        raise NotImplementedError(NO_METADATA)
+    copy = thaw(draft.record)
+    copy.created_at, copy.sequence = created_at, sequence
+    return freeze(copy)
 
 
 async def _find_keyed_graph(tx: Transaction, drafts: Sequence[Draft]) -> dict[str, str] | None:
@@ -183,11 +202,7 @@ class _Admission:
         for index, draft in enumerate(self._drafts):
             if index and index % CHECKPOINT_EVERY == 0:
                 await checkpoint()
-            copy = thaw(draft.record)
-            copy.created_at, copy.sequence = created_at, first_sequence + index
-            record = freeze(copy)
-            if record.metadata_text is not None and not self._tx.storage.keeps_metadata:
-                raise NotImplementedError(NO_METADATA)
+            record = _numbered(self._tx, draft, created_at, first_sequence + index)
             if record.key is not None or record.deduplication_key is not None:
                 taken = await self._holders.take(draft, record)
                 if isinstance(taken, str):

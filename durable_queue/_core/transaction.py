@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import types
-from collections.abc import Collection, Generator, Iterable, Sequence
+from collections.abc import Awaitable, Collection, Generator, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple, TypeAlias
@@ -174,9 +174,9 @@ class Transaction:
             task = changed(task, schedule=None)
         return self.put(task, _FINAL_EVENTS[task.status], duration)
 
-    async def take_sequences(self, count: int = 1, *, above: int = 0) -> int:
+    def take_sequences(self, count: int = 1, *, above: int = 0) -> Awaitable[int]:
         """Return the first of so many consecutive sequence numbers for new tasks, all larger than `above`."""
-        return await self._sequences.take(self.storage, count, above)
+        return self._sequences.take(self.storage, count, above)
 
     def remove(self, task_id: str) -> None:
         """Delete a record."""

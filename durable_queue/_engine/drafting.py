@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from hashlib import blake2b
 from os import urandom
 from typing import Any
@@ -34,9 +34,8 @@ from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import EPOCH, QueueClock
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, to_micros
 
-_MILLISECOND = timedelta(milliseconds=1)
 _UUID7_MARKS = 7 << 76 | 0b10 << 62
 _UUID7_RANDOM = (2**80 - 1) & ~(0xF << 76 | 0b11 << 62)
 _BLANK = StoredTask(id="-", type="-", created_at=EPOCH)
@@ -50,21 +49,21 @@ class Node:
         name: what the other tasks of the call know it by.
         task: an instance or a `Call`.
         options: those of `enqueue`.
+        given: the options that were given beside the task, and not by `Call.options`.
         id: set in a graph with a key.
         parent_id: set for a child.
         is_input: whether it is there only because another task takes its output.
         inherits_group: whether its group is that of the task which it is stored for.
-        given: the options that were given beside the task, and not by `Call.options`.
     """
 
     name: str = attrs.field(repr=False)
     task: object = attrs.field(repr=False)
     options: dict[str, Any] = attrs.field(repr=False)
+    given: Mapping[str, Any] | None = attrs.field(default=None, repr=False)
     id: str | None = None
     parent_id: str | None = None
     is_input: bool = False
     inherits_group: bool = False
-    given: Mapping[str, Any] | None = attrs.field(default=None, repr=False)
 
     @classmethod
     def of(
@@ -73,13 +72,9 @@ class Node:
         """Return the node of a task that is enqueued, or spawned by a task that passes some options on."""
         own = options_of(task, given)
         if not inherited:
-            return cls(name, task, own, given=given)
+            return cls(name, task, own, given)
         return cls(
-            name,
-            task,
-            merged_options(inherited, own),
-            inherits_group=_inherits_group(own, inherited),
-            given=given,
+            name, task, merged_options(inherited, own), given, inherits_group=_inherits_group(own, inherited)
         )
 
     def turn(self, record: StoredTask) -> Turn:
@@ -162,6 +157,11 @@ class Drafting:
         self._nodes = list(nodes)
         self._now = now.astimezone(UTC)
         self._names: dict[Call[Any], str] | None = None
+        self._given = len(self._nodes)
+        self._ids = _RandomIds(self._now)
+        # The options of the last node, and a record that has them.
+        self._options: dict[str, Any] | None = None
+        self._template = _BLANK
 
     def name_of(
         self, call: Call[Any], inherited: dict[str, Any], parent_id: str | None, *, is_input: bool
@@ -175,63 +175,62 @@ class Drafting:
             name = self._names[call] = f"{AUTOMATIC}output {len(self._nodes) + 1}"
             options = merged_options(inherited, call.enqueue_options) if call.enqueue_options else inherited
             inherits_group = bool(inherited) and _inherits_group(call.enqueue_options, inherited)
-            self._nodes.append(Node(name, call, options, None, parent_id, is_input, inherits_group))
+            self._nodes.append(Node(name, call, options, None, None, parent_id, is_input, inherits_group))
         return self._names[call]
 
     async def collect(self, check: Callable[[], object] = lambda: None) -> list[Draft]:
         """Return the drafts, giving the event loop a turn now and then; `check` is called after each."""
         drafts: list[Draft] = []
-        for draft in self:
-            drafts.append(draft)
+        # The list grows meanwhile.
+        for node in self._nodes:
+            drafts.append(self._draft(node))
             if len(drafts) % CHECKPOINT_EVERY == 0 and len(drafts) < len(self._nodes):
                 await checkpoint()
                 check()
         return drafts
 
     def __iter__(self) -> Iterator[Draft]:
-        now, registry, id_generator = self._now, self._drafter.registry, self._drafter.id_generator
-        options, template, ids = None, _BLANK, _random_ids(now)
-        given = len(self._nodes)
-        # The list grows meanwhile.
-        for node in self._nodes:
-            task_type = registry.of(node.task)
-            if node.options is not options:
-                # The tasks of a list share one dict, which is checked once.
-                options = node.options
-                merged = options if self._shared is None else merged_options(self._shared, options)
-                template = changed(_BLANK, **fields_of(merged, now)) if merged else _BLANK
-            record = thaw(template)
-            if node.id is not None:
-                record.id = node.id
-            elif record.key is not None:
-                record.id = keyed_id(task_type.name, record.key)
-            elif id_generator is None:
-                record.id = next(ids)
+        return (self._draft(node) for node in self._nodes)
+
+    def _draft(self, node: Node) -> Draft:
+        task_type, options = self._drafter.registry.of(node.task), node.options
+        if options is not self._options:
+            # The tasks of a list share one dict, which is checked once.
+            merged = options if self._shared is None else merged_options(self._shared, options)
+            self._template = changed(_BLANK, **fields_of(merged, self._now)) if merged else _BLANK
+            self._options = options
+        record = thaw(self._template)
+        if node.id is not None:
+            record.id = node.id
+        elif record.key is not None:
+            record.id = keyed_id(task_type.name, record.key)
+        elif self._drafter.id_generator is None:
+            record.id = self._ids.next()
+        else:
+            record.id = _own_id(self._drafter.id_generator)
+        record.type, record.updated_at, record.parent_id = task_type.name, self._now, node.parent_id
+        record.payload_version, record.inherits_group = task_type.version, node.inherits_group
+        record.is_input = node.is_input and node.parent_id is None
+        record.retry_policy = options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
+        try:
+            if type(task_type) is WrappedType:
+                outputs = self._encode_wrapped(node, task_type, record)
             else:
-                record.id = _own_id(id_generator)
-            record.type, record.updated_at, record.parent_id = task_type.name, now, node.parent_id
-            record.payload_version, record.inherits_group = task_type.version, node.inherits_group
-            record.is_input = node.is_input and node.parent_id is None
-            record.retry_policy = options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
-            try:
-                if type(task_type) is WrappedType:
-                    outputs = self._encode_wrapped(node, task_type, record)
-                else:
-                    outputs = self._encode(node, node.task, task_type, record)
-            except PayloadError as error:
-                if task_type.signature is None:
-                    raise
-                which = _which_call(node.task, [one.task for one in self._nodes[:given]])
-                raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
-            yield Draft(
-                node.name,
-                freeze(record),
-                options.get("deduplicate_running", True),
-                node.id is not None,
-                node.is_input,
-                outputs,
-                node.turn(record) if outputs else NO_TURN,
-            )
+                outputs = self._encode(node, node.task, task_type, record)
+        except PayloadError as error:
+            if task_type.signature is None:
+                raise
+            which = _which_call(node.task, [one.task for one in self._nodes[: self._given]])
+            raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
+        return Draft(
+            node.name,
+            freeze(record),
+            options.get("deduplicate_running", True),
+            node.id is not None,
+            node.is_input,
+            outputs,
+            node.turn(record) if outputs else NO_TURN,
+        )
 
     def _encode_wrapped(self, node: Node, task_type: WrappedType, record: Any) -> Sequence[str]:
         """Encode a call by the wrapper's parameters, or else by those of the function itself."""
@@ -339,19 +338,26 @@ def _takes_plain_arguments(task_type: TaskType, call: Any) -> bool:
     return True
 
 
-def _random_ids(now: datetime) -> Iterator[str]:
-    """Yield UUIDs of version 7 that grow by random steps.
+class _RandomIds:
+    """UUIDs of version 7 that grow by random steps.
 
     Such an id begins with the time, so a storage's indexes grow at one end. Tasks that run one after the other are
     neighbours there, and one commit touches few pages.
     """
-    prefix = ((now - EPOCH) // _MILLISECOND % 2**48) << 80 | _UUID7_MARKS
-    number = int.from_bytes(urandom(10))
-    yield f"{prefix | number & _UUID7_RANDOM:032x}"
-    while True:
-        for step in memoryview(urandom(4 * CHECKPOINT_EVERY)).cast("I"):
-            number += 1 + step
-            yield f"{prefix | number & _UUID7_RANDOM:032x}"
+
+    def __init__(self, now: datetime) -> None:
+        self._prefix = (to_micros(now) // 1000 % 2**48) << 80 | _UUID7_MARKS
+        self._number: int | None = None
+        self._steps: list[int] = []
+
+    def next(self) -> str:
+        """Return a new id."""
+        if self._number is None:
+            self._number = int.from_bytes(urandom(10))
+        else:
+            self._steps = self._steps or list(memoryview(urandom(4 * CHECKPOINT_EVERY)).cast("I"))
+            self._number += 1 + self._steps.pop()
+        return (self._prefix | self._number & _UUID7_RANDOM).to_bytes(16).hex()
 
 
 def _own_id(id_generator: Callable[[], str]) -> str:

@@ -112,7 +112,9 @@ class Lifecycle:
 
     def can_block(self) -> bool:
         """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
-        return self._stop is None and not _still_running((*self._slots.attempts.values(), *self._abandoned))
+        if self._stop is not None or (self._abandoned and _still_running(self._abandoned)):
+            return False
+        return not (self._slots.attempts and _still_running(self._slots.attempts.values()))
 
     @property
     def left_in_threads(self) -> set[str]:

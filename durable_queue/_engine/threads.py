@@ -276,5 +276,6 @@ class HandlerThreads(Threads):
             head_start.note_enough()
 
     def _deliver(self) -> None:
-        ended, self._ended = self._ended, []
-        deliver(ended)
+        if self._ended:
+            ended, self._ended = self._ended, []
+            deliver(ended)

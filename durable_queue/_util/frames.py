@@ -61,7 +61,8 @@ class _WithoutOurFrames:
         pass
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        _strip(error)
+        if error is not None:
+            _strip(error)
 
 
 without_our_frames = _WithoutOurFrames()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
@@ -22,8 +21,10 @@ def call_in(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *a
     if is_in(loop):
         callback(*arguments)
         return
-    with contextlib.suppress(RuntimeError):
+    try:
         loop.call_soon_threadsafe(callback, *arguments)
+    except RuntimeError:
+        return
 
 
 def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:

@@ -18,7 +18,7 @@ def names_of_parts():
     names, seen, left = {"engine", "parts", "ready"}, set(), [engine_of(DurableQueue(MemoryQueueStorage()))]
     while left:
         part = left.pop()
-        for name in getattr(part, "__dict__", None) or type(part).__slots__:
+        for name in (*getattr(part, "__dict__", ()), *getattr(part, "__slots__", ())):
             value = getattr(part, name, None)
             if type(value).__module__.startswith("durable_queue._engine") and not hasattr(value, "_name_"):
                 names.add(name.lstrip("_"))

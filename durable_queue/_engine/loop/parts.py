@@ -80,6 +80,43 @@ class Options(NamedTuple):
 class Parts(ABC):
     """Makes the parts of one queue, each after those that it uses."""
 
+    # Without slots, Python takes a slow path for each attribute of an object that has more than 30.
+    __slots__ = (
+        "arrivals",
+        "batching",
+        "cancelled_keys",
+        "clock",
+        "drafter",
+        "encrypting",
+        "failed",
+        "faults",
+        "hooks",
+        "housekeeping",
+        "interruptions",
+        "keyed",
+        "limiter",
+        "lines",
+        "lock",
+        "log",
+        "meter",
+        "notifier",
+        "options",
+        "outages",
+        "precedence",
+        "progress",
+        "ready",
+        "registry",
+        "resolver",
+        "runners",
+        "services",
+        "settings",
+        "slots",
+        "status",
+        "storage",
+        "timers",
+        "undeclared",
+    )
+
     def __init__(self, given_storage: QueueStorage, options: Options, register: Callable[..., None]) -> None:
         clock, hooks, settings = options.clock, options.hooks, options.settings
         self.options, self.clock, self.hooks, self.settings = options, clock, hooks, settings

@@ -237,7 +237,8 @@ class Timers:
             self.next_expiry,
             self._deadlines[0][0] if self._deadlines else None,
         )
-        wanted = RECHECK_EVERY if is_stuck else min((at for at in bounds if at and at > now), default=None)
+        later = [at for at in bounds if at and at > now]
+        wanted = RECHECK_EVERY if is_stuck else (min(later) if later else None)
         if wanted != self._armed_for:
             self._set_timer(wanted)
         self.has_changed = False

@@ -245,7 +245,7 @@ class Writer:
 
     def _restart(self) -> None:
         self._task = None
-        if self._exclusive or any(not call.future.done() for call in self._calls):
+        if self._exclusive or (self._calls and any(not call.future.done() for call in self._calls)):
             self.wake()
 
     async def _run_exclusive(self, action: Callable[[], Awaitable[Any]], future: asyncio.Future[Any]) -> None:
