@@ -5,15 +5,16 @@ They pass some arguments through context variables, and use earlier names. See `
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from durable_queue import mailbox
-from durable_queue.storage import Answer, ExternalChanges, QueueStorage
+from durable_queue.storage import Answer, Change, ExternalChanges, QueueStorage
 
 
-def answers() -> list[Answer]:
-    """Return the answers that belong to the `apply` under way."""
-    return [Answer(request) for request in mailbox.answers.get()]
+def with_answers(changes: Sequence[Change]) -> list[Change]:
+    """Return a copy of the changes of the `apply` under way, with the answers that belong to it."""
+    requests = mailbox.answers.get()
+    return [*changes, *map(Answer, requests)] if requests else [*changes]
 
 
 def is_borrowing() -> bool:

@@ -15,7 +15,6 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final, Generic, TypeVar, cast
 from weakref import WeakSet, finalize
 
@@ -175,7 +174,7 @@ class Connection:
         """
         self.check_usable()
         call = _Call(name, operation, arguments)
-        return self._try_inline(call) if is_short else self._submit(call)
+        return self._submit(call, is_short)
 
     def is_quiet(self, also: Callable[[], bool]) -> bool:
         """Whether the thread is idle and the file unchanged; answered without waking the thread.
@@ -243,21 +242,18 @@ class Connection:
         thread = self._session.thread
         return thread is not None and thread.is_alive()
 
-    async def _try_inline(self, call: _Call[_Result]) -> _Result:
-        is_free = self._session.commit_seconds < FAST_COMMIT and self._yielding.is_idle
-        if is_free and await run_inline(partial(call, self._session, may_wait=False)):
-            if not call.was_refused:
-                return call.outcome()
-            # The loop may have had a turn.
-            self.check_usable()
-        return await self._submit(call)
-
-    async def _submit(self, call: _Call[_Result]) -> _Result:
+    async def _submit(self, call: _Call[_Result], is_short: bool = False) -> _Result:
         """Return the outcome of a call; a cancellation takes effect only when the call has ended.
 
         So no write happens after its caller was cancelled, and the thread never reports to a closed event loop. The
         wait takes up to about `BUSY_SECONDS` when another program has locked the file.
         """
+        is_quick = is_short and self._session.commit_seconds < FAST_COMMIT and self._yielding.is_idle
+        if is_quick and await run_inline(lambda: call(self._session, may_wait=False)):
+            if not call.was_refused:
+                return call.outcome()
+            # The loop may have had a turn.
+            self.check_usable()
         self._yielding.begin()
         # Not `with`, which would add two function calls to each operation.
         self._calls.count += 1

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from threading import Event, Thread, current_thread
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, TypeAlias, TypeVar
 
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
@@ -27,6 +27,7 @@ from durable_queue_sqlite._file.opening import (
     close_database,
     identity,
     open_database,
+    set_checkpoints,
 )
 from durable_queue_sqlite._sql import row_format
 from durable_queue_sqlite._sql import statements as sql
@@ -35,8 +36,6 @@ from durable_queue_sqlite._sql.row_cache import RowCache
 
 _Result = TypeVar("_Result")
 Until: TypeAlias = Callable[[row_format.Row], bool] | None
-
-_USUAL_CHECKPOINTS: Final = "PRAGMA wal_autocheckpoint = 1000"
 
 _NO_KEYS = KeysInUse()
 
@@ -57,6 +56,7 @@ class Session:
         links: the links of chains that were read ahead.
         has_markers: whether any effect is marked as done, as of the last own write.
         has_steps: whether any step may be stored, likewise.
+        has_edges: whether any stored task may have a dependency; None if that has to be read.
         consumer_lock: the right to consume, held or not.
         is_lock_needed: says whether the lock has to outlive `close`, because a handler still runs.
         has_other_writers: whether others have written since it was opened.
@@ -70,6 +70,45 @@ class Session:
         commit_seconds: how long a commit may take, going by the last ones; a slow one is forgotten gradually.
     """
 
+    # Without slots, Python takes a slow path for each attribute of an object that has more than 30.
+    __slots__ = (
+        "_caught_up_with",
+        "_database",
+        "_has_thread",
+        "_identity",
+        "_is_open",
+        "_lock_seconds",
+        "_log_lock",
+        "_shared",
+        "_synchronous",
+        "_timed_out_at",
+        "_version",
+        "announce",
+        "announced",
+        "boundary",
+        "cache",
+        "commit_seconds",
+        "commits",
+        "consumer_lock",
+        "has_edges",
+        "has_markers",
+        "has_other_writers",
+        "has_steps",
+        "is_cancelled",
+        "is_lock_needed",
+        "is_new_consumer",
+        "is_repeating",
+        "keys_in_use",
+        "last_own_row",
+        "links",
+        "on_commit",
+        "path",
+        "seen",
+        "thread",
+        "unreadable",
+        "writer",
+    )
+
     def __init__(self, path: str, synchronous: str, shared: bool | None) -> None:
         self.path = path
         self.thread: Thread | None = None
@@ -82,6 +121,7 @@ class Session:
         self.cache = RowCache()
         self.links = Links()
         self.has_markers = self.has_steps = False
+        self.has_edges: bool | None = None
         self.keys_in_use = _NO_KEYS
         self.consumer_lock = FileConsumerLock(path)
         self.is_lock_needed: Callable[[], bool] = lambda: False
@@ -206,8 +246,9 @@ class Session:
             if (kind := kind_of(error, self.path)) != "locked":
                 self.consumer_lock.publish_fault(kind)
             raise
-        self.consumer_lock.publish_fault(None)
-        self.on_commit(self.consumer_lock.is_held)
+        if has_lock := self.consumer_lock.is_held:
+            self.consumer_lock.publish_fault(None)
+        self.on_commit(has_lock)
         return result
 
     def _write_to_log(self, work: Callable[[], _Result], as_consumer: bool) -> _Result:
@@ -232,7 +273,7 @@ class Session:
                 self.write(lambda: work(self.database))
             finally:
                 if self._database is not None:
-                    self._database.execute(_USUAL_CHECKPOINTS).fetchall()
+                    set_checkpoints(self._database)
 
         if timeout is None:
             commit()
@@ -434,6 +475,7 @@ class Session:
         if version != self._caught_up_with:
             self.cache.clear()
             self.links = Links()
+            self.has_edges = self.has_edges or None
             self.last_own_row = self.announce_external()
             self.refresh_markers()
             self._caught_up_with = version
@@ -452,9 +494,10 @@ class Session:
 
     def data_version(self) -> int:
         """Return a number that changes when another connection commits."""
-        version = int(self.fetch(sql.DATA_VERSION)[0][0])
-        self.has_other_writers |= self._version not in (None, version)
-        self._version = version
+        version: int = self.database.execute(sql.DATA_VERSION).fetchall()[0][0]
+        if version != self._version:
+            self.has_other_writers |= self._version is not None
+            self._version = version
         return version
 
     def last_row(self) -> int:

@@ -255,9 +255,14 @@ class SqliteQueueStorage(QueueStorage):
 
     async def apply(self, changes: Sequence[Change]) -> None:
         """Carry out all changes in their order in one transaction, or none."""
-        await self._consume(
-            "apply", writing.apply, [*changes, *_compat.answers()], is_short=writing.is_short(changes)
-        )
+        # Not through `_consume`, which would add a coroutine to every write.
+        try:
+            await self._open_connection().run(
+                "apply", writing.apply, _compat.with_answers(changes), is_short=writing.is_short(changes)
+            )
+        except QueueInUseError:
+            self._give_up_lock()
+            raise
 
     async def get_pending(self) -> list[StoredTask]:
         """Return every pending record, in order."""
@@ -591,21 +596,20 @@ class SqliteQueueStorage(QueueStorage):
         return found
 
     async def _consume(
-        self,
-        name: str,
-        operation: Callable[[Session, *_Ts], _Result],
-        *arguments: *_Ts,
-        is_short: bool = False,
+        self, name: str, operation: Callable[[Session, *_Ts], _Result], *arguments: *_Ts
     ) -> _Result:
         """Run an operation that is for the consumer, and tell the queue when another one has taken its place."""
         try:
-            return await self._run(name, operation, *arguments, is_short=is_short)
+            return await self._run(name, operation, *arguments)
         except QueueInUseError:
-            is_working = _compat.notify_lock_lost(self)(stays_open=True)
-            if self._connection is not None:
-                self._connection.wake_ups.release_consumer()
-                self._connection.release_lost_lock(is_working)
+            self._give_up_lock()
             raise
+
+    def _give_up_lock(self) -> None:
+        is_working = _compat.notify_lock_lost(self)(stays_open=True)
+        if self._connection is not None:
+            self._connection.wake_ups.release_consumer()
+            self._connection.release_lost_lock(is_working)
 
     def _run(
         self,

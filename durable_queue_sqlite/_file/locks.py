@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from durable_queue.errors import StorageError
 from durable_queue_sqlite._file import ofd, opening
 from durable_queue_sqlite._file.opening import Identity, identity
+from durable_queue_sqlite._file.place import Place
 
 if sys.platform != "win32":
     import fcntl
@@ -57,8 +58,9 @@ class LogLock:
 
     def __init__(self, path: str) -> None:
         self.path = path
-        self._files = (f"{path}-wal", f"{path}-shm")
-        self._log = self._identify()
+        self._log = Place(f"{path}-wal")
+        self._index_path = f"{path}-shm"
+        self._index = identity(self._index_path)
         self._descriptors: dict[_Part, int] = {}
         self._owner = _OWNERS._replace(start=_place_of(identity(path)), length=1)
         with opening.descriptors_lock[0]:
@@ -92,15 +94,16 @@ class LogLock:
         """
         if not self._has_ofd_locks:
             self._lock_again(wait)
-        return self._identify() == self._log
+        return self._log.has_same_file() and identity(self._index_path) == self._index
 
     def is_replaced(self) -> bool:
         """Whether another log, or another index of it, has taken the place."""
-        return any(now not in (None, then) for now, then in zip(self._identify(), self._log, strict=True))
+        files = (self._log.path, self._log.file), (self._index_path, self._index)
+        return any(identity(path) not in (None, file) for path, file in files)
 
     def is_used_here(self) -> bool:
         """Whether another connection of this process writes into the same log."""
-        return len(_descriptors_of(self._log[0])) > 1
+        return len(_descriptors_of(self._log.file)) > 1
 
     def lock_exclusively(self) -> bool:
         """Lock the database until this process closes it; return False if another process has it open."""
@@ -112,10 +115,6 @@ class LogLock:
                     return True
         _lock(self.path, _DATABASE)
         return False
-
-    def _identify(self) -> tuple[Identity, Identity]:
-        log, index = self._files
-        return identity(log), identity(index)
 
     def _lock_again(self, wait: bool) -> None:
         for part in (_DATABASE, _INDEX):

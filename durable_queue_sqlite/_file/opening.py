@@ -45,6 +45,12 @@ _MIN_SQLITE: Final = (3, 37, 0)
 _FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
 """The first release of each branch with the fix for SQLite's WAL-reset bug."""
 
+PAGE_BYTES: Final = 1024
+"""The page size of a new file. An enqueue changes a dozen pages, and writes each of them to the log as a whole."""
+
+_CHECKPOINT_BYTES: Final = 1000 * 4096
+"""How much the log takes before a checkpoint. This is SQLite's default of 1,000 pages at its default page size."""
+
 WAL_LIMIT: Final = 64 * 1024 * 1024
 """The longest write-ahead log that is left as it is."""
 
@@ -136,13 +142,22 @@ def open_database(path: str, synchronous: str, shared: bool | None) -> sqlite3.C
         _set_up(database, synchronous)
         if shared or (shared is None and is_shared(database)):
             database = with_prefix(database)
-        else:
+        elif path != MEMORY:
+            # SQLite ignores this for a file that has pages already.
+            database.execute(f"PRAGMA page_size = {PAGE_BYTES:d}").fetchall()
             _ask_for_wal(database)
         migrate(database, path)
+        set_checkpoints(database)
     except BaseException:
         database.close()
         raise
     return database
+
+
+def set_checkpoints(database: sqlite3.Connection) -> None:
+    """Have a connection checkpoint after 1,000 pages, or after more if the pages are small."""
+    [(page_bytes,)] = database.execute("PRAGMA page_size").fetchall()
+    database.execute(f"PRAGMA wal_autocheckpoint = {max(1000, _CHECKPOINT_BYTES // page_bytes):d}").fetchall()
 
 
 def close_database(database: sqlite3.Connection) -> None:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import sqlite3
 from collections.abc import Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from itertools import chain
 from typing import Final
 
@@ -22,6 +24,7 @@ from durable_queue_sqlite._sql.row_format import (
     fixed_fields,
     needs_outputs,
     state_columns,
+    task_columns,
 )
 
 SHORT_CHANGES: Final = 64
@@ -31,16 +34,21 @@ SHORT_TEXT: Final = 256 * 1024
 _SLICE: Final = 512
 """How many records are worked on at once, so that a large write needs little memory."""
 
+_FEW_ROWS: Final = 2
+"""Up to how many rows are updated with a statement each. A queue with one slot writes an outcome and a claim."""
+
 
 def is_short(changes: Sequence[Change]) -> bool:
     """Whether a write is small enough for `run_inline`."""
+    if len(changes) > SHORT_CHANGES:
+        return False
     text = 0
-    for change in changes[:SHORT_CHANGES]:
+    for change in changes:
         if isinstance(change, (Save, Update)):
             text += len(change.task.payload_text) + len(change.task.result_text or "")
         elif isinstance(change, SaveEntry):
             text += len(change.entry.text)
-    return len(changes) <= SHORT_CHANGES and text <= SHORT_TEXT
+    return text <= SHORT_TEXT
 
 
 def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = True) -> None:
@@ -57,34 +65,39 @@ def apply(session: Session, changes: Sequence[Change], equal_is_saved: bool = Tr
         WriteConflictError: the preconditions of a change do not hold.
         StorageError: a new record takes outputs, and an earlier release consumes.
     """
-    kinds = set(map(type, changes))
-
-    def write() -> int:
-        of_tasks: list[TaskChange] = []
-        for change in changes:
-            # A write that may be stored already would conflict with itself.
-            if change.preconditions is not None and not session.is_repeating:
-                preconditions.check(session, change.preconditions)
-            if isinstance(change, (Save, Update, Delete)):
-                of_tasks.append(change)
-            elif isinstance(change, ForgetSteps):
-                session.database.execute(sql.DELETE_STEPS, (as_json([change.task_id]),))
-            elif isinstance(change, Answer):
-                request = change.request
-                session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
-        if len(of_tasks) <= _SLICE or Save in kinds or {Update, Delete} <= kinds:
-            last_row = _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
-        else:
-            slices = (of_tasks[start : start + _SLICE] for start in range(0, len(of_tasks), _SLICE))
-            last_row = max(_Writer(session).apply(part, equal_is_saved=False) for part in slices)
-        if SaveEntry in kinds:
-            _Writer(session).save_entries(changes)
-        return last_row
-
     if changes:
+        kinds = {type(change) for change in changes}
         # Assigned after the commit: a row number that was rolled back may go to another connection.
         # Any connection may enqueue; only the consumer changes what is stored (S7.13).
-        session.last_own_row = session.write(write, as_consumer=kinds != {Save})
+        session.last_own_row = session.write(
+            lambda: _write(session, changes, kinds, equal_is_saved), as_consumer=kinds != {Save}
+        )
+
+
+def _write(
+    session: Session, changes: Sequence[Change], kinds: AbstractSet[type], equal_is_saved: bool
+) -> int:
+    """Do the work of `apply` in its transaction, and return the last row number in use."""
+    of_tasks: list[TaskChange] = []
+    for change in changes:
+        # A write that may be stored already would conflict with itself.
+        if change.preconditions is not None and not session.is_repeating:
+            preconditions.check(session, change.preconditions)
+        if isinstance(change, (Save, Update, Delete)):
+            of_tasks.append(change)
+        elif isinstance(change, ForgetSteps):
+            session.database.execute(sql.DELETE_STEPS, (as_json([change.task_id]),))
+        elif isinstance(change, Answer):
+            request = change.request
+            session.database.execute(sql.ANSWER_REQUEST, (request.body, request.is_answered, request.id))
+    if len(of_tasks) <= _SLICE or Save in kinds or {Update, Delete} <= kinds:
+        last_row = _Writer(session).apply(of_tasks, equal_is_saved or session.is_repeating)
+    else:
+        slices = (of_tasks[start : start + _SLICE] for start in range(0, len(of_tasks), _SLICE))
+        last_row = max(_Writer(session).apply(part, equal_is_saved=False) for part in slices)
+    if SaveEntry in kinds:
+        _Writer(session).save_entries(changes)
+    return last_row
 
 
 def insert(session: Session, tasks: Sequence[StoredTask]) -> None:
@@ -109,6 +122,38 @@ class _Writer:
     def apply(self, changes: Sequence[TaskChange], equal_is_saved: bool) -> int:
         """Write the changes and return the last row number in use."""
         last_row = self._session.catch_up()
+        if (
+            len(changes) == 1
+            and isinstance(save := changes[0], Save)
+            and self._insert_alone(save.task, last_row + 1)
+        ):
+            return last_row + 1
+        return last_row + self._fold_and_write(changes, equal_is_saved, last_row + 1)
+
+    def _insert_alone(self, task: StoredTask, row: int) -> bool:
+        """Insert a record and return True, unless it has a result or an edge, or its id is taken."""
+        session, database = self._session, self._database
+        if task.depends_on or task.result_text is not None or self._may_have_dependents(task.id):
+            return False
+        try:
+            database.execute(sql.INSERT_TASKS[1], task_columns(row, task, session.boundary, session.writer))
+        except sqlite3.IntegrityError:
+            # Only this statement is undone. `fold_changes` knows what a taken id means.
+            return False
+        session.keys_in_use.check_new(task)
+        database.execute(sql.INSERT_PAYLOADS[1], (row, task.payload_text))
+        # Only the consumer will update the row.
+        if session.consumer_lock.is_held:
+            self._remember(NOTHING, row, task)
+        return True
+
+    def _may_have_dependents(self, task_id: str) -> bool:
+        if self._session.has_edges is None:
+            self._session.has_edges = bool(self._session.fetch(sql.HAS_EDGES))
+        return self._session.has_edges and self._is_any_known([task_id])
+
+    def _fold_and_write(self, changes: Sequence[TaskChange], equal_is_saved: bool, next_row: int) -> int:
+        """Write the final record of each id, and return how many rows are new."""
         known = self._look_up(changes)
         deleted: list[int] = []
         inserted: list[tuple[Known, StoredTask]] = []
@@ -141,7 +186,7 @@ class _Writer:
             for statement in (sql.DELETE_PAYLOADS, sql.DELETE_TASKS, sql.DELETE_RESULTS, sql.DELETE_EDGES):
                 self._database.execute(statement, (as_json(deleted),))
         if inserted:
-            self._insert(inserted, last_row + 1)
+            self._insert(inserted, next_row)
         if updated:
             self._update(updated)
         # Edges last: whether a new one is open depends on the final status of its dependency.
@@ -151,7 +196,7 @@ class _Writer:
             self._database.execute(sql.OPEN_EDGES, (as_json(opened),))
         if closed:
             self._database.execute(sql.CLOSE_EDGES, (as_json(closed),))
-        return last_row + len(inserted)
+        return len(inserted)
 
     def save_entries(self, changes: Sequence[Change]) -> None:
         """Write the entries among some changes; call it after `apply`, which reads the keys in use."""
@@ -179,7 +224,7 @@ class _Writer:
 
     def _is_any_known(self, ids: list[str]) -> bool:
         if len(ids) == 1:
-            return bool(self._session.fetch(sql.IS_KNOWN, ids * 2))
+            return bool(self._database.execute(sql.IS_KNOWN, ids * 2).fetchall())
         return bool(self._session.fetch(sql.IS_ANY_KNOWN, (as_json(ids),)))
 
     def _equals_stored(self, task: StoredTask) -> bool:
@@ -202,7 +247,7 @@ class _Writer:
         payloads: list[Row] = []
         results: list[Row] = []
         for row, (old, task) in enumerate(tasks, first_row):
-            rows.append((row, task.id, *fixed_columns(task), *state_columns(task, boundary), writer))
+            rows.append(task_columns(row, task, boundary, writer))
             payloads.append((row, task.payload_text))
             if task.result_text is not None:
                 results.append((row, task.result_text))
@@ -223,17 +268,30 @@ class _Writer:
             )
 
     def _update(self, tasks: list[tuple[Known, StoredTask]]) -> None:
-        boundary = self._session.boundary
+        boundary, are_few = self._session.boundary, len(tasks) <= _FEW_ROWS
         states: dict[Row, list[int]] = {}
         results: list[Row] = []
         others: list[tuple[Known, StoredTask]] = []
         for old, task in tasks:
-            states.setdefault(state_columns(task, boundary), []).append(old.row)
+            state = state_columns(task, boundary)
+            if are_few:
+                self._database.execute(sql.SET_STATE_OF_ONE, (*state, old.row))
+            else:
+                states.setdefault(state, []).append(old.row)
             if task.result_text is not None:
                 results.append((old.row, task.result_text))
                 self._remember(old, old.row, task)
             if old.has_result or task.payload_text != old.payload or fixed_fields(task) != old.fixed:
                 others.append((old, task))
+        if states:
+            self._set_states(states)
+        if results:
+            self._write_rows(sql.PUT_RESULTS, results)
+        if others:
+            self._update_rest(others)
+
+    def _set_states(self, states: Mapping[Row, list[int]]) -> None:
+        """Give each state to its row numbers."""
         single: list[Row] = []
         for state, rows in states.items():
             if len(rows) == 1:
@@ -241,9 +299,6 @@ class _Writer:
             else:
                 self._database.execute(sql.SET_STATE, (*state, as_json(rows)))
         self._write_rows(sql.UPDATE_STATES, single)
-        self._write_rows(sql.PUT_RESULTS, results)
-        if others:
-            self._update_rest(others)
 
     def _update_rest(self, tasks: list[tuple[Known, StoredTask]]) -> None:
         """Write what a claim or an outcome never changes: the fixed columns, edges, payload, a removed result."""
@@ -281,6 +336,7 @@ class _Writer:
             self._database.execute(sql.DELETE_STEPS, (as_json(ids),))
 
     def _insert_edges(self) -> None:
+        self._session.has_edges = True
         edges = [(row, task.depends_on) for row, task in self._edges]
         self._database.execute(sql.INSERT_EDGES, (as_json(edges),))
         for row, task in self._edges:
@@ -300,9 +356,11 @@ class _Writer:
 
     def _write_rows(self, statements: Mapping[int, str], rows: Sequence[Row]) -> None:
         """Write rows in as few statements as the batch sizes allow."""
+        if len(rows) == 1:
+            self._database.execute(statements[1], rows[0])
+            return
         done = 0
         while left := len(rows) - done:
             size = left if left in statements else next(size for size in sql.BATCH_SIZES if size < left)
-            values = rows[done] if size == 1 else [*chain(*rows[done : done + size])]
-            self._database.execute(statements[size], values)
+            self._database.execute(statements[size], [*chain(*rows[done : done + size])])
             done += size

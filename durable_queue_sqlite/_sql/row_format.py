@@ -87,30 +87,50 @@ _RARE_DETAILS: Final[dict[str, tuple[str, type]]] = {
     "heldWithOwner": ("held_with_owner", bool),
     "heldSpawns": ("held_spawns", frozenset),
 }
-_rare_relations: Final = attrgetter(*(name for name, _ in _RARE_RELATIONS.values()))
 _rare_details: Final = attrgetter(*(name for name, _ in _RARE_DETAILS.values()))
 
-fixed_fields: Final = attrgetter(
-    "type",
-    "priority",
-    "created_at",
-    "sequence",
-    "deduplication_key",
-    "group",
-    "on_dependency_failure",
-    "name",
-    "limit_key",
-    "key",
-    "parent_id",
-    "tolerated",
-    "children",
-    "metadata_text",
-    "call_form",
-    "payload_facts",
-    *(name for name, _ in _RARE_RELATIONS.values()),
-    "depends_on",
-)
-"""Returns the fields behind `fixed_columns`, to compare them without encoding."""
+
+def fixed_fields(task: StoredTask) -> Row:
+    """Return the fields behind `fixed_columns`, to compare them without encoding."""
+    # An `attrgetter` takes three times as long, and this runs three times for each task.
+    return (
+        task.type,
+        task.priority,
+        task.created_at,
+        task.sequence,
+        task.deduplication_key,
+        task.group,
+        task.on_dependency_failure,
+        task.name,
+        task.limit_key,
+        task.key,
+        task.parent_id,
+        task.tolerated,
+        task.children,
+        task.metadata_text,
+        task.call_form,
+        task.payload_facts,
+        _rare_relations(task),
+        task.depends_on,
+    )
+
+
+def _rare_relations(task: StoredTask) -> Row:
+    """Return the fields of `_RARE_RELATIONS`, in that order."""
+    return (
+        task.is_input,
+        task.inherits_group,
+        task.turn,
+        task.has_turn_time,
+        task.behind,
+        task.outlasts,
+        task.runs_once,
+    )
+
+
+def task_columns(row: int, task: StoredTask, boundary: int, writer: int) -> Row:
+    """Return the parameters for a whole new row."""
+    return (row, task.id, *fixed_columns(task), *state_columns(task, boundary), writer)
 
 
 def fixed_columns(task: StoredTask) -> Row:

@@ -79,6 +79,8 @@ IS_KNOWN: Final = (
 )
 """The same for one id, without the cost of JSON."""
 
+HAS_EDGES: Final = "SELECT 1 FROM edges LIMIT 1"
+
 LAST_ROW: Final = "SELECT ifnull(max(seq), 0) FROM main.sqlite_sequence WHERE name = 'tasks'"
 """Qualified with ``main``: an application's connection may have a temporary ``sqlite_sequence`` too."""
 
@@ -106,12 +108,16 @@ UPDATE_STATES: Final = _for_rows(
     ') AS new WHERE tasks."row" = new.column1',
 )
 
-SET_STATE: Final = f"""
+_SET_STATE: Final = f"""
 UPDATE tasks
 SET (status, stage, updated_at, attempts, next_attempt_at, expires_at, held, retry_policy, details, started_at)
     = ({_STATE})
-WHERE "row" IN (SELECT value FROM json_each(?))
 """  # noqa: S608 - made of constants
+
+SET_STATE_OF_ONE: Final = f'{_SET_STATE} WHERE "row" = ?'
+"""Unlike the statements for many rows, this needs no temporary table."""
+
+SET_STATE: Final = f'{_SET_STATE} WHERE "row" IN (SELECT value FROM json_each(?))'  # noqa: S608 - made of constants
 """The same state for many tasks: most of those that are claimed, completed or released together."""
 
 UPDATE_FIXED: Final = _for_rows(

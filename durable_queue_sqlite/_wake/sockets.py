@@ -29,17 +29,25 @@ class Sender:
 
     def __init__(self) -> None:
         self._socket: socket.socket | None = None
+        self._unheard: str | None = None
 
     def send(self, name: str, hint: Hint) -> bool:
         """Send a hint, and return whether anyone may be listening under the name."""
         # Twice, because what stopped processes leave unread can fill this socket's buffer; a new one is empty.
         for _ in range(2):
             try:
-                self._socket = self._socket or _new_socket()
+                if self._socket is not None and name == self._unheard:
+                    # Without a consumer every commit comes here, and this call fails without the cost of an exception.
+                    if self._socket.connect_ex(_address(name)):
+                        return False
+                    # Some systems refuse `sendto` on a connected socket.
+                    self.close()
+                self._socket, self._unheard = self._socket or _new_socket(), None
                 self._socket.sendto(bytes([hint]), _address(name))
                 break
             except Exception as error:  # noqa: BLE001 - such as that of a test tool which forbids sockets
                 if getattr(error, "errno", None) not in (errno.EAGAIN, errno.ENOBUFS):
+                    self._unheard = name
                     return False
                 self.close()
         return True

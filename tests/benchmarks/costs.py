@@ -21,7 +21,7 @@ _RELEASE, _COMMIT = "0.5.0", "75df17a1"
 _MAX_INSTRUCTIONS: Final = {"enqueue": 0.85, "run": 0.93}
 """As multiples of the earlier release, because the counts differ by a fifth between builds of Python."""
 
-_MAX_KILOBYTES: Final = {"enqueue": 20, "run": 25}
+_MAX_KILOBYTES: Final = {"enqueue": 20, "run": 12}
 
 _ACTIONS: Final = {"enqueue": "enqueue, 1 caller", "run": "run plain functions, 1 slot"}
 _CACHEGRIND: Final = ("valgrind", "--quiet", "--tool=cachegrind", "--cache-sim=no")

@@ -17,8 +17,8 @@ from tests.sqlite.support import on_connection
 LASTS = 30
 """Seconds on the queue's clock; each is an attempt for what could not be written."""
 
-MOST_STATEMENTS = 35 * LASTS
-"""Each second one refused outcome and the chores are decided, written and read back: up to 15 statements each."""
+MOST_STATEMENTS = 37 * LASTS
+"""Each second one refused outcome and the chores are decided, written and read back: up to 16 statements each."""
 
 MOST_LINES = 12
 

@@ -8,7 +8,7 @@ import pytest
 
 from durable_queue import StorageError
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.sqlite.support import execute, start_python, task
+from tests.sqlite.support import execute, query, start_python, task
 
 pytestmark = pytest.mark.skipif(
     sys.platform == "win32", reason="Windows drops no locks and deletes no open file"
@@ -128,6 +128,9 @@ async def test_a_copy_beside_the_log_of_another_file_is_refused(file, tmp_path):
         for number in range(50):
             await storage.delete(f"{number}")
             await storage.save(task(f"{number} again", payload={"y": "y" * 1999}))
+            if number == 25:
+                # A log that holds all changes since the backup would fit the copy.
+                await query(storage, "PRAGMA wal_checkpoint(TRUNCATE)")
         log.write_bytes((tmp_path / "queue.db-wal").read_bytes())
 
     with pytest.raises(StorageError, match=f"if it is a restored copy, delete {log} and {restored}-shm"):

@@ -196,11 +196,11 @@ def test_events_that_nobody_wants_are_not_made(monkeypatch):
 def test_the_loop_of_a_script_commits_without_the_storage_s_thread(monkeypatch):
     """S13.13: the wait of `run` is no coroutine of the application."""
     monkeypatch.setattr(_connection, "FAST_COMMIT", 3600)
-    submit, submitted = _connection.Connection._submit, []
+    submit, submitted = _connection.run_in_thread, []
     monkeypatch.setattr(
-        _connection.Connection,
-        "_submit",
-        lambda self, call: submitted.append(repr(call)) or submit(self, call),
+        _connection,
+        "run_in_thread",
+        lambda driver, call: submitted.append(repr(call)) or submit(driver, call),
     )
 
     run(each.bind(WORDS), "run.db")

@@ -72,8 +72,8 @@ async def test_a_damaged_page_is_found_in_a_small_file(path):
     """S10.10: an inner page full of 0xFF is found at open, with the bytes as they were."""
     await fill(path, 50)
     with path.open("r+b") as file:
-        file.seek(2 * 4096)
-        file.write(b"\xff" * 4096)
+        file.seek(2 * opening.PAGE_BYTES)
+        file.write(b"\xff" * opening.PAGE_BYTES)
 
     await refuse(path, "malformed|damaged", "damaged")
 
@@ -84,8 +84,8 @@ async def test_damage_met_later_is_an_error_of_that_call(path, monkeypatch):
     await fill(path, 50)
     page = execute(path, "SELECT rootpage FROM sqlite_master WHERE name = 'payloads'")[0][0]
     with path.open("r+b") as file:
-        file.seek((page - 1) * 4096)
-        file.write(b"\xff" * 4096)
+        file.seek((page - 1) * opening.PAGE_BYTES)
+        file.write(b"\xff" * opening.PAGE_BYTES)
 
     async with SqliteQueueStorage(path) as storage:
         with pytest.raises(StorageError, match="get failed: database disk image is malformed"):

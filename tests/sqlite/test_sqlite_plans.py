@@ -38,6 +38,7 @@ SCANS = {
         "remembered_steps",
         "encryption_keys",
     },
+    "HAS_EDGES": {"edges USING INDEX by_dependent"},
     "GET_KEYS": {"encryption_keys"},
     "TAKE_WRITE_LOCK": {"completion_markers"},
 }

@@ -71,7 +71,7 @@ async def test_what_is_known_is_written_without_a_look(storage, a):
     done = attrs.evolve(claimed(a), status=COMPLETED, result=1)
     end = await statements_of(storage, storage.update(done))
 
-    assert [statement[:40] for statement in claim] == ["UPDATE tasks SET status = new.column2, s"]
+    assert [statement[:40] for statement in claim] == ["UPDATE tasks SET (status, stage, updated"]
     assert [statement[:40] for statement in end] == [claim[0][:40], end[1][:40]]
     assert end[1].startswith("INSERT INTO results")
     assert await storage.get("a") == done

@@ -104,10 +104,11 @@ class _Watched(sqlite3.Connection):
         if ends or statement == "ROLLBACK":
             self._writes = False
         if statement.startswith("PRAGMA cache_size"):
-            # So small that a transaction has to put changed pages into the log before it is complete, and a log so
-            # short that it is brought into the file and begun again now and then.
-            for narrow in ("PRAGMA cache_size = 1", "PRAGMA wal_autocheckpoint = 200"):
-                super().execute(narrow).fetchall()
+            # So small that a transaction has to put changed pages into the log before it is complete.
+            super().execute("PRAGMA cache_size = 1").fetchall()
+        elif statement.startswith("PRAGMA wal_autocheckpoint") and not statement.endswith("= 0"):
+            # A log so short that it is brought into the file and begun again now and then.
+            super().execute("PRAGMA wal_autocheckpoint = 200").fetchall()
         return cursor
 
 

@@ -15,12 +15,13 @@ from durable_queue import DurableQueue, QueueStorageFailure
 from durable_queue.testing import crash
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file import opening
+from durable_queue_sqlite._file.opening import PAGE_BYTES
 from tests.queue.common import SECOND
 from tests.queue.fault_support import come_to_rest, time_goes_on
 from tests.sqlite.support import execute, on_connection
 from tests.support import Anything
 
-PAGE = 4096
+PAGE = PAGE_BYTES
 SLOTS = 4
 
 
