@@ -97,6 +97,10 @@ class StorageBoundary(ForwardingStorage):
             self._last_failure = (id(error), "get_ready" if name in ("read_ahead", "read_past") else name)
             raise
 
+    def take_unreadable(self) -> Coroutine[Any, Any, list[CorruptRecordError]]:
+        # The worker asks after every task, so this adds no coroutine to that of `forward`.
+        return self.forward("take_unreadable", self.inner.take_unreadable)
+
     def name_of_failed_read(self, error: Exception) -> str:
         """Return the name of the method that has just raised an error, or "read" if none has."""
         error_id, name = self._last_failure

@@ -104,7 +104,7 @@ async def claim_next(
         ready = await search.read_ready(cache)
         if next_in_line is not None:
             ready = [task for task in ready if ready_key(task) < next_in_line]
-        if successors is not None:
+        if tx.stopping and successors is not None:
             # A holder may have expired in this transaction.
             successors.add(tx.stopping)
         # After the read, because another process may have inserted a successor just before it.

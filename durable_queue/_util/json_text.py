@@ -76,7 +76,7 @@ class JsonText(str):
 set_module("durable_queue.serialization", JsonText)
 
 
-def encode(value: object, *, checked: bool = False, sort_keys: bool = False, longest: int = 0) -> JsonText:
+def encode(value: object, *, checked: bool = False, sort_keys: bool = False, length: int = 0) -> JsonText:
     """Return the canonical text of a value made of dict, list, str, int, float, bool and None.
 
     The scalars of numpy count as those of Python.
@@ -85,7 +85,7 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False, lon
         value: the value.
         checked: whether the caller knows that it would pass `check`.
         sort_keys: whether equal values must give the same text, whatever the order of their dicts.
-        longest: for a value of few strings, the length of the longest. It only chooses the faster way.
+        length: for a value of few strings, their total length. It only chooses the faster way.
 
     Returns:
         Text that decodes to an equal value of the same types.
@@ -95,7 +95,7 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False, lon
     """
     if not checked:
         check(value)
-    text = unlimited_text(value, sort_keys=sort_keys, longest=longest)
+    text = unlimited_text(value, sort_keys=sort_keys, length=length)
     try:
         size = len(text) if text.isascii() else len(text.encode("utf-8"))
     except UnicodeEncodeError:
@@ -107,9 +107,9 @@ def encode(value: object, *, checked: bool = False, sort_keys: bool = False, lon
     return JsonText(text)
 
 
-def unlimited_text(value: object, *, sort_keys: bool = False, longest: int = 0) -> str:
+def unlimited_text(value: object, *, sort_keys: bool = False, length: int = 0) -> str:
     """Return the canonical text of a value that has passed `check` or has been decoded, whatever its size."""
-    unsorted = _chunks if longest < _LONG_STRING else _chunks_of_long_strings
+    unsorted = _chunks if length < _LONG_STRING else _chunks_of_long_strings
     try:
         return "".join((_sorted_chunks if sort_keys else unsorted)(value, False))
     except ValueError:  # it has NaN or an infinity

@@ -205,9 +205,9 @@ class ClassCodec(Generic[_T]):
         problem: tuple[str, str]
         facts: Facts = {}
         try:
-            value, longest = self._small_scalars(task)
+            value, length = self._small_scalars(task)
             if value is not None:
-                text = json_text.encode(value, checked=True, longest=longest)
+                text = json_text.encode(value, checked=True, length=length)
                 again = self._from_scalars(value) if self._paths else self.task_class(**value)
                 may_lose_state = self._may_hide_state is not None and self._may_hide_state(task)
                 # Scalars and paths have a single truth value, and this is the usual task.
@@ -265,10 +265,10 @@ class ClassCodec(Generic[_T]):
         raise PayloadError(*problem)
 
     def _small_scalars(self, task: _T) -> tuple[dict[str, Any] | None, int]:
-        """Return the JSON of a task and the length of its longest string; None if it needs hooks or a check."""
+        """Return the JSON of a task and the total length of its strings; None if it needs hooks or a check."""
         if self._scalars is None:
             return None, 0
-        fields, longest = {}, 0
+        fields, length = {}, 0
         for name, kind in self._scalars.items():
             value = getattr(task, name)
             if kind is Path and type(value) is _NATIVE_PATH:
@@ -276,11 +276,11 @@ class ClassCodec(Generic[_T]):
             elif type(value) is not kind:
                 return None, 0
             if type(value) is str:
-                longest = max(longest, len(value))
+                length += len(value)
             elif not abs(value) < _MAX_SMALL_NUMBER:
                 return None, 0
             fields[name] = value
-        return fields if longest < _MAX_SHORT_STRING else None, longest
+        return fields if length < _MAX_SHORT_STRING else None, length
 
     def _from_scalars(self, value: dict[str, Any]) -> _T:
         if self._paths:

@@ -48,6 +48,9 @@ _FIXED_SQLITE: Final = ((3, 44, 6), (3, 50, 7), (3, 51, 3))
 PAGE_BYTES: Final = 1024
 """The page size of a new file. An enqueue changes a dozen pages, and writes each of them to the log as a whole."""
 
+_CACHE_BYTES, _CACHE_PAGES = 16_000_000, 4000
+"""The limits of SQLite's cache. Many commits visit every cached page, so more pages would slow a large file down."""
+
 _CHECKPOINT_BYTES: Final = 1000 * 4096
 """How much the log takes before a checkpoint. This is SQLite's default of 1,000 pages at its default page size."""
 
@@ -146,8 +149,9 @@ def open_database(path: str, synchronous: str, shared: bool | None) -> sqlite3.C
             # SQLite ignores this for a file that has pages already.
             database.execute(f"PRAGMA page_size = {PAGE_BYTES:d}").fetchall()
             _ask_for_wal(database)
-        migrate(database, path)
+        _set_cache(database)
         set_checkpoints(database)
+        migrate(database, path)
     except BaseException:
         database.close()
         raise
@@ -156,8 +160,17 @@ def open_database(path: str, synchronous: str, shared: bool | None) -> sqlite3.C
 
 def set_checkpoints(database: sqlite3.Connection) -> None:
     """Have a connection checkpoint after 1,000 pages, or after more if the pages are small."""
-    [(page_bytes,)] = database.execute("PRAGMA page_size").fetchall()
-    database.execute(f"PRAGMA wal_autocheckpoint = {max(1000, _CHECKPOINT_BYTES // page_bytes):d}").fetchall()
+    pages = max(1000, _CHECKPOINT_BYTES // _page_bytes(database))
+    database.execute(f"PRAGMA wal_autocheckpoint = {pages:d}").fetchall()
+
+
+def _set_cache(database: sqlite3.Connection) -> None:
+    pages = min(_CACHE_PAGES, _CACHE_BYTES // _page_bytes(database))
+    database.execute(f"PRAGMA cache_size = {pages:d}").fetchall()
+
+
+def _page_bytes(database: sqlite3.Connection) -> int:
+    return int(database.execute("PRAGMA page_size").fetchall()[0][0])
 
 
 def close_database(database: sqlite3.Connection) -> None:
@@ -417,7 +430,6 @@ def reading_mode(path: str) -> str:
 def _set_up(database: sqlite3.Connection, synchronous: str) -> None:
     for pragma in (
         "PRAGMA temp_store = MEMORY",
-        "PRAGMA cache_size = -16000",
         f"PRAGMA journal_size_limit = {WAL_LIMIT:d}",
         # With a log, EXTRA is the same as FULL. Without one, only with EXTRA is a commit on the disk when it returns.
         "PRAGMA synchronous = NORMAL" if synchronous == "NORMAL" else "PRAGMA synchronous = EXTRA",

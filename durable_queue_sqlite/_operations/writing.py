@@ -110,6 +110,16 @@ def insert(session: Session, tasks: Sequence[StoredTask]) -> None:
     _Writer(session).apply([Save(task) for task in tasks], equal_is_saved=False)
 
 
+def _independent_saves(changes: Sequence[TaskChange]) -> list[StoredTask]:
+    """Return the records of some changes if all of them save one without dependencies or a result; else none."""
+    tasks = []
+    for change in changes:
+        if not isinstance(change, Save) or change.task.depends_on or change.task.result_text is not None:
+            return []
+        tasks.append(change.task)
+    return tasks
+
+
 class _Writer:
     """The statements of one transaction. It updates the row cache at once; `catch_up` clears that after a failure."""
 
@@ -122,23 +132,31 @@ class _Writer:
     def apply(self, changes: Sequence[TaskChange], equal_is_saved: bool) -> int:
         """Write the changes and return the last row number in use."""
         last_row = self._session.catch_up()
-        if (
-            len(changes) == 1
-            and isinstance(save := changes[0], Save)
-            and self._insert_alone(save.task, last_row + 1)
-        ):
-            return last_row + 1
+        if tasks := _independent_saves(changes):
+            insert_new = self._insert_one_new if len(tasks) == 1 else self._insert_new
+            if insert_new(tasks, last_row + 1):
+                return last_row + len(tasks)
         return last_row + self._fold_and_write(changes, equal_is_saved, last_row + 1)
 
-    def _insert_alone(self, task: StoredTask, row: int) -> bool:
-        """Insert a record and return True, unless it has a result or an edge, or its id is taken."""
-        session, database = self._session, self._database
-        if task.depends_on or task.result_text is not None or self._may_have_dependents(task.id):
+    def _insert_new(self, tasks: Sequence[StoredTask], first_row: int) -> bool:
+        """Insert `_independent_saves` and return True, unless an id is repeated, is stored or has a dependent."""
+        ids = [task.id for task in tasks]
+        if len(set(ids)) < len(ids) or self._is_any_known(ids):
+            return False
+        for task in tasks:
+            self._session.keys_in_use.check_new(task)
+        self._insert(tasks, first_row, {})
+        return True
+
+    def _insert_one_new(self, tasks: Sequence[StoredTask], row: int) -> bool:
+        """Do what `_insert_new` does for one record. Its insert tells whether the id is stored, which saves a query."""
+        session, database, [task] = self._session, self._database, tasks
+        if self._may_have_dependents(task.id):
             return False
         try:
             database.execute(sql.INSERT_TASKS[1], task_columns(row, task, session.boundary, session.writer))
         except sqlite3.IntegrityError:
-            # Only this statement is undone. `fold_changes` knows what a taken id means.
+            # SQLite has undone only this statement.
             return False
         session.keys_in_use.check_new(task)
         database.execute(sql.INSERT_PAYLOADS[1], (row, task.payload_text))
@@ -156,7 +174,7 @@ class _Writer:
         """Write the final record of each id, and return how many rows are new."""
         known = self._look_up(changes)
         deleted: list[int] = []
-        inserted: list[tuple[Known, StoredTask]] = []
+        inserted: list[StoredTask] = []
         updated: list[tuple[Known, StoredTask]] = []
         opened: list[str] = []
         closed: list[str] = []
@@ -172,8 +190,10 @@ class _Writer:
             self._session.links.follow(final)
         for task_id, task in final.items():
             old = known[task_id]
-            if task is not None:
-                (updated if old.row else inserted).append((old, task))
+            if task is not None and old.row:
+                updated.append((old, task))
+            elif task is not None:
+                inserted.append(task)
             elif old.row:
                 deleted.append(old.row)
             is_active = task is not None and task.status in ACTIVE_STATUSES
@@ -186,7 +206,7 @@ class _Writer:
             for statement in (sql.DELETE_PAYLOADS, sql.DELETE_TASKS, sql.DELETE_RESULTS, sql.DELETE_EDGES):
                 self._database.execute(statement, (as_json(deleted),))
         if inserted:
-            self._insert(inserted, next_row)
+            self._insert(inserted, next_row, known)
         if updated:
             self._update(updated)
         # Edges last: whether a new one is open depends on the final status of its dependency.
@@ -233,26 +253,26 @@ class _Writer:
         except CorruptRecordError:
             return False
 
-    def _insert(self, tasks: list[tuple[Known, StoredTask]], first_row: int) -> None:
-        self._edges += [(row, task) for row, (_, task) in enumerate(tasks, first_row) if task.depends_on]
+    def _insert(self, tasks: Sequence[StoredTask], first_row: int, known: Mapping[str, Known]) -> None:
+        self._edges += [(row, task) for row, task in enumerate(tasks, first_row) if task.depends_on]
         if self._edges:
             self._check_consumer()
-        first_cached = first_row + len(tasks) - MAX_ROWS
         for start in range(0, len(tasks), _SLICE):
-            self._insert_rows(tasks[start : start + _SLICE], first_row + start, first_cached)
+            self._insert_rows(tasks[start : start + _SLICE], first_row + start)
+        last = tasks[-MAX_ROWS:]
+        for row, task in enumerate(last, first_row + len(tasks) - len(last)):
+            self._remember(known.get(task.id, NOTHING), row, task)
 
-    def _insert_rows(self, tasks: list[tuple[Known, StoredTask]], first_row: int, first_cached: int) -> None:
+    def _insert_rows(self, tasks: Sequence[StoredTask], first_row: int) -> None:
         boundary, writer = self._session.boundary, self._session.writer
         rows: list[Row] = []
         payloads: list[Row] = []
         results: list[Row] = []
-        for row, (old, task) in enumerate(tasks, first_row):
+        for row, task in enumerate(tasks, first_row):
             rows.append(task_columns(row, task, boundary, writer))
             payloads.append((row, task.payload_text))
             if task.result_text is not None:
                 results.append((row, task.result_text))
-            if row >= first_cached:
-                self._remember(old, row, task)
         self._write_rows(sql.INSERT_TASKS, rows)
         self._write_rows(sql.INSERT_PAYLOADS, payloads)
         self._write_rows(sql.PUT_RESULTS, results)

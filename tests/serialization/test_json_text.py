@@ -176,6 +176,6 @@ def test_a_long_string_has_the_text_that_the_json_module_gives(end):
     """S2.2: every ASCII character is among it."""
     value = {"short": "\n", "long": "".join(map(chr, range(128))) * 100 + end}
 
-    text = json_text.encode(value, longest=len(value["long"]))
+    text = json_text.encode(value, length=len(value["long"]))
 
     assert text == json.dumps(value, ensure_ascii=False, separators=(",", ":"))

@@ -194,7 +194,8 @@ class Timers:
             generation = self.generation
             self.next_due = await self._read_next_due()
             self._is_due_known = generation == self.generation
-        await self._read_expiry()
+        if not self._is_expiry_known:
+            await self._read_expiry()
 
     async def _read_expiry(self) -> None:
         while not self._is_expiry_known:
