@@ -86,7 +86,7 @@ class AheadArea(ContractBase):
                 set(),
                 {"t9", "t8", "t7", "t6", "unknown"},
                 {"t8", "t5", "due"},
-                set(ids(ready)),
+                {task.id for task in ready},
             ]
             for left_out, types, limit in product(passed, [None, ["a"], ["a", "b"], []], [1, 2, 100]):
                 head = await storage.read_past(T0, limit, left_out, types=types)
