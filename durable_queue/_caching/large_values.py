@@ -132,7 +132,9 @@ def _json_in_pieces(collection: Any) -> Iterator[str]:
     count, separator = 4, ""
     while batch := (dict if is_dict else list)(islice(items, count)):
         text = _encode(batch)
-        yield separator + text[1:-1]
+        yield separator
+        for start in range(1, len(text) - 1, PIECE):
+            yield text[start : min(start + PIECE, len(text) - 1)]
         # The batches grow by steps and only so far, because later items may be much larger.
         count, separator = min(1 + count * PIECE // len(text), 16 * count, _MOST_AT_ONCE), ", "
     yield "}" if is_dict else "]"
