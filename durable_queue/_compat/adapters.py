@@ -82,7 +82,8 @@ class EarlierNames:
             for name, infer in ("capabilities", _infer_capabilities), ("identity", _infer_identity):
                 if _is_ours(_definer(cls, name)):
                     setattr(cls, name, _Inferred(infer, base))
-        if "read_past" not in vars(_definer(cls, "read_past", "read_ahead", "get_ready")):
+        nearest = _definer(cls, "read_past", "read_ahead", "get_ready", "forward")
+        if "read_past" not in vars(nearest) and not _is_ours(nearest):
             # An inherited `read_past` would bypass the reads of this class. The default is made of those reads.
             interface: Any = next(one for one in reversed(cls.__mro__) if "read_past" in vars(one))
             cast(Any, cls).read_past = interface.read_past

@@ -100,10 +100,8 @@ async def claim_next(
     """
     search = _Search(tx, slots, limits, keyed, without, lines=lines)
     while len(search.claimed) < slots and not search.has_stopped:
-        next_in_line = search.call_back(lines) if lines and lines.waiters else None
-        ready = await search.read_ready(cache)
-        if next_in_line is not None:
-            ready = [task for task in ready if ready_key(task) < next_in_line]
+        next_in_line = search.recall(lines) if lines and lines.waiters else None
+        ready = _before(next_in_line, await search.read_ready(cache))
         if tx.stopping and successors is not None:
             # A holder may have expired in this transaction.
             successors.add(tx.stopping)
@@ -146,15 +144,15 @@ class _Search:
         self.skipped = set(without)
         self._tx, self._slots = tx, slots
         self._limits, self._keyed, self._lines = limits, keyed, lines
-        self._called_back = 0
+        self._recalled = 0
         self._skipped_by_type: dict[str, int] = {}
         self._given_up: set[str] = set()
 
-    def call_back(self, lines: WaitingLines) -> ReadyKey | None:
-        """Do `WaitingLines.call_back` for more tasks each time. Often the first tasks use up what a line waited for."""
-        most = max(1, self._called_back)
-        self._called_back += most
-        return lines.call_back(most, self._may_start)
+    def recall(self, lines: WaitingLines) -> ReadyKey | None:
+        """Do `WaitingLines.recall` for more tasks each time. Often the first tasks use up what a line waited for."""
+        most = max(1, self._recalled)
+        self._recalled += most
+        return lines.recall(most, self._may_start)
 
     def _may_start(self, task_type: str) -> bool:
         return task_type not in self._given_up and not (self._limits and self._limits.is_closed(task_type))
@@ -210,19 +208,30 @@ class _Search:
                 self._skip(task)
             elif self._limits is None or self._limits.admits(task):
                 self.claimed.append(claim(tx, task))
-            else:
-                self._skip_for_limit(task, self._limits)
+            elif self._skip_for_limit(task, self._limits):
+                break
         return expired
 
-    def _skip_for_limit(self, task: StoredTask, limits: StartLimits) -> None:
-        """Skip a task that was not admitted, and have it wait in a line if it can."""
-        if self._lines is not None and (line := limits.line_for(task)) is not None:
-            if self._lines.timed_before(task) >= MAX_SKIPPED:
-                self._given_up.add(task.type)
-            elif self._lines.join(self._tx, task, *line):
-                self.skipped.add(task.id)
-                return
-        self._skip(task)
+    def _skip_for_limit(self, task: StoredTask, limits: StartLimits) -> bool:
+        """Skip a task that was not admitted, in a line if possible. Return whether the lines of its type are full."""
+        if self._lines is None or (line := limits.line_for(task)) is None:
+            self._skip(task)
+        elif self._lines.timed_before(task) + 1 >= self._reach():
+            self.skipped.add(task.id)
+            self._given_up.add(task.type)
+            return True
+        elif self._lines.join(self._tx, task, *line):
+            self.skipped.add(task.id)
+        else:
+            self._skip(task)
+        return False
+
+    def _reach(self) -> int:
+        """Return how many tasks of a type a search without lines would see: its reads double until it gives up."""
+        reach = self._slots - len(self.claimed)
+        while reach <= MAX_SKIPPED:
+            reach *= 2
+        return reach
 
     def _skip(self, task: StoredTask) -> None:
         """Leave a task out of further reads, and its whole type after `MAX_SKIPPED` such tasks."""
@@ -246,16 +255,24 @@ class Hits(Protocol):
         """Return the outcomes of the first of these tasks, as far as the cache has their results."""
 
 
-async def complete_hits(tx: Transaction, cache: ReadyCache, hits: Hits) -> bool:
-    """Complete the next ready tasks as far as the cache has their results; return whether more hits may follow."""
+async def complete_hits(tx: Transaction, cache: ReadyCache, hits: Hits, before: ReadyKey | None) -> bool:
+    """Complete the next ready tasks as far as the cache has their results; return whether more hits may follow.
+
+    With `before`, only the tasks that come before this place count.
+    """
     head = await _next_ready(tx, cache, 1, set(), None)
     if not (head and _starts_plainly(head[0]) and hits.may_hit(head[0])):
         return False
     ready = list(takewhile(_starts_plainly, await _next_ready(tx, cache, HITS_PER_WRITE, set(), None)))
+    ready = _before(before, ready)
     outcomes = await hits.leading_hits(ready) if ready else []
     pairs = zip(ready, outcomes, strict=False)
     await settle(tx, [conclude(tx, claim(tx, task), outcome, at=tx.now) for task, outcome in pairs])
     return len(outcomes) == HITS_PER_WRITE
+
+
+def _before(place: ReadyKey | None, tasks: list[StoredTask]) -> list[StoredTask]:
+    return tasks if place is None else [task for task in tasks if ready_key(task) < place]
 
 
 def _starts_plainly(task: StoredTask) -> bool:

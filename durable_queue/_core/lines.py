@@ -4,16 +4,16 @@ A task joins a line when a rule keeps it back. The tasks of one line have the sa
 which is the line's *cause*. They stay ready in the storage, but the reads of a claim leave them out.
 
 A line is closed or open. It closes whenever a task joins it. The rule opens it when the cause may have ended. Claims
-then call its tasks back in ready order, a few at a time, and apply all rules to them as to any other task. So a line
+then recall its tasks in ready order, a few at a time, and apply all rules to them as to any other task. So a line
 that opens too early only costs some work: its first task joins it again. A line that opens too late delays its tasks.
 
-Nothing here is stored, and a line holds no records.
+Nothing here is stored.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Collection, Hashable
+from collections.abc import Callable, Collection, Hashable, Iterable
 from itertools import count
 from typing import NamedTuple, TypeVar
 
@@ -39,15 +39,15 @@ class WaitingLines:
 
     Args:
         on_join: called with a task that reads have to leave out from now on.
-        on_return: called with a task that reads have to find again.
+        on_recall: called with a task that reads have to find again.
 
     Attributes:
         waiters: the tasks of all lines, by id.
     """
 
-    def __init__(self, *, on_join: Callable[[Waiter], None], on_return: Callable[[Waiter], None]) -> None:
+    def __init__(self, *, on_join: Callable[[Waiter], None], on_recall: Callable[[Waiter], None]) -> None:
         self.waiters: dict[str, Waiter] = {}
-        self._on_join, self._on_return = on_join, on_return
+        self._on_join, self._on_recall = on_join, on_recall
         self._by_type: dict[str, _LinesOfType] = {}
 
     @property
@@ -56,12 +56,12 @@ class WaitingLines:
         return self._by_type.keys()
 
     @property
-    def has_open(self) -> bool:
-        """Whether any line is open."""
-        return any(lines.open_heads for lines in self._by_type.values())
+    def first_open(self) -> ReadyKey | None:
+        """The first place in any open line; None if all lines are closed."""
+        return _first_open(self._by_type.values())
 
     def clear(self) -> None:
-        """Drop all lines without calling `on_return`. The caller has to drop what was read ahead too."""
+        """Drop all lines without calling `on_recall`. The caller has to drop what was read ahead too."""
         self.waiters.clear()
         self._by_type.clear()
 
@@ -110,7 +110,7 @@ class WaitingLines:
             for cause in lines.by_cause:
                 lines.open(cause)
 
-    def call_back(self, most: int, may_start: Callable[[str], bool]) -> ReadyKey | None:
+    def recall(self, most: int, may_start: Callable[[str], bool]) -> ReadyKey | None:
         """Return the first tasks of the open lines to the ready order.
 
         Args:
@@ -118,14 +118,14 @@ class WaitingLines:
             may_start: whether tasks of a type may start now. Those of other types stay in their lines.
 
         Returns:
-            The place of the task that would be called next, or None. No task behind it may be claimed yet.
+            The place of the task that would be recalled next, or None. No task behind it may be claimed yet.
         """
         wanted = [lines for name, lines in self._by_type.items() if lines.open_heads and may_start(name)]
         while True:
-            first = min((lines.open_heads[0] for lines in wanted if lines.open_heads), default=None)
+            first = _first_open(wanted)
             if first is None or most == 0:
                 return first
-            self._on_return(self._remove(first[-1]))
+            self._on_recall(self._remove(first[-1]))
             most -= 1
 
     def observe(self, tx: Transaction) -> None:
@@ -193,6 +193,10 @@ class _LinesOfType:
     def _cancel_opening(self, cause: Hashable) -> None:
         if opening := self._opening_of.pop(cause, None):
             _discard(self.openings, opening)
+
+
+def _first_open(of_types: Iterable[_LinesOfType]) -> ReadyKey | None:
+    return min((lines.open_heads[0] for lines in of_types if lines.open_heads), default=None)
 
 
 def _discard(items: list[_Item], item: _Item) -> bool:

@@ -16,6 +16,9 @@ from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTas
 MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
 """How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
 
+MAX_KEPT_PAYLOAD = 2000
+"""The record of a task in a waiting line is kept if its payload has at most so many characters. That saves a read."""
+
 
 class ReadyCache:
     """The head of the stored ready order, so that most claims need no read.
@@ -72,9 +75,10 @@ class ReadyCache:
         """Take a task that has joined a line out of the order."""
         if (cached := self._by_id.pop(task_id, None)) is not None:
             del self._order[bisect_left(self._order, ready_key(cached), key=ready_key)]
-            self._left_out[task_id] = cached
+            if len(cached.payload_text) <= MAX_KEPT_PAYLOAD:
+                self._left_out[task_id] = cached
 
-    def take_back(self, task_id: str) -> None:
+    def recall(self, task_id: str) -> None:
         """Have the next `get` find a task that has left its line."""
         self._only_waiters.clear()
         if self._as_of is not None and task_id in self._left_out:
@@ -93,8 +97,10 @@ class ReadyCache:
             others = set(types).difference(with_lines)
             return await self._storage.get_ready_beyond(now, limit, skipped, others) if others else []
         generation = self._generation
-        head = await self._storage.read_past(now, limit, lines.waiters.keys(), types=types)
-        if head.is_all and generation == self._generation:
+        # Skipped tasks with large payloads could fill the whole answer.
+        passed = frozenset(lines.waiters).union(skipped)
+        head = await self._storage.read_past(now, limit, passed, types=types)
+        if head.is_all and len(passed) == len(lines.waiters) and generation == self._generation:
             for name in set(with_lines).difference(task.type for task in head.tasks):
                 self._only_waiters[name] = now, head.until
         return head.tasks
@@ -122,7 +128,7 @@ class ReadyCache:
             return await self._storage.get_ready_beyond(now, limit, skipped)
         generation = self._generation
         if self._lines is not None and self._lines.waiters:
-            head = await self._storage.read_past(now, max(limit, self._size), self._lines.waiters.keys())
+            head = await self._storage.read_past(now, max(limit, self._size), frozenset(self._lines.waiters))
         else:
             head = await self._storage.read_ahead(now, max(limit, self._size))
         # If another queue has written during the read, the answer serves this transaction only.

@@ -91,6 +91,8 @@ class Walk:
         )
         limit = RateLimit(self._random.choice([1, 2]), per=5 * MINUTE)
         self._queue.add_rate_limit("rate", limit, types=["rated", "keyed"], key_of=lambda call: call.key % 2)
+        slow = RateLimit(1, per=self._random.choice([2, 20]) * MINUTE)
+        self._queue.add_rate_limit("slow", slow, types=["rated"], key_of=lambda call: call.number % 5)
         await self._queue.start()
 
     async def _end(self):

@@ -55,7 +55,7 @@ class KeyedReady:
         for lanes in self.lanes.values():
             lanes.expect_arrivals()
 
-    def take_back(self, waiter: Waiter) -> None:
+    def recall(self, waiter: Waiter) -> None:
         """Have searches find a task that has left its waiting line."""
         if (lanes := self.lanes.get(waiter.type)) is not None:
             lanes.add(waiter.limit_key, waiter.place)

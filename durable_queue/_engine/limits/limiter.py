@@ -112,7 +112,9 @@ class ClaimLimits:
         if task_type is None or task_type.cache:
             return None
         for rate, key in keys_of(task, task_type, [rate for rate in self._rates if rate.has_key_of]):
-            if not rate.room(key, self._taken[rate.name, key], self.now):
+            if (free_at := rate.free_at(key, self._taken[rate.name, key], self.now)) > self.now:
+                # Another rate may keep this task back for longer, but not the others of its line.
+                self.hold_back(free_at)
                 # If only reserved starts use the rate up, any of them may be given back before the next claim.
                 return (rate.name, key), rate.used_up_until(key, self.now) or self.now
         return None

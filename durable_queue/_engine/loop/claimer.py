@@ -15,7 +15,6 @@ from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._ordering import is_eligible, is_expired
-from durable_queue.clock import EPOCH
 from durable_queue.tasks import StoredTask, TaskStatus
 
 LONG_WAIT = timedelta(minutes=1)
@@ -28,7 +27,6 @@ class Claimer:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._successors = Successors()
-        self._latest, self._registrations = EPOCH, 0
 
     def free_slots(self, being_freed: int = 0, single: Batch | None = None) -> int:
         """Return how many tasks may be claimed now.
@@ -100,12 +98,8 @@ class Claimer:
         """Open the lines whose causes may have ended."""
         parts = self._parts
         if parts.lines.waiters:
-            # A clock that goes back makes ready tasks wait again, and a registration may change any rule.
-            if tx.now < self._latest or self._registrations != parts.registry.registrations:
-                parts.lines.open_all()
             parts.lines.open_due(microseconds(parts.clock))
             parts.precedence.open_lines(tx, self._running(batch))
-        self._latest, self._registrations = tx.now, parts.registry.registrations
 
     def _running(self, batch: Batch, claimed: Sequence[StoredTask] = ()) -> Iterator[StoredTask]:
         """Yield the tasks that run once the outcomes of a batch and some claims are stored."""
@@ -142,10 +136,10 @@ class Claimer:
         if self._parts.failed.take_turn_without_hits() or self._parts.failed.waiting:
             return False
         self._open_lines(tx, batch)
-        # A task in an open line may come first, and may write a file that a hit relies on.
-        if self._parts.lines.has_open:
-            return False
-        return await complete_hits(tx, self._parts.ready, self._parts.services.cache)
+        # A hit must not pass a task that may start, because that task may write one of the hit's files.
+        return await complete_hits(
+            tx, self._parts.ready, self._parts.services.cache, self._parts.lines.first_open
+        )
 
     async def _find_keys_in_use(self, tx: Transaction) -> None:
         """Give the running tasks their keys. A storage may have dropped them, or a type was registered again."""

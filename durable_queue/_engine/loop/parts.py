@@ -184,7 +184,7 @@ class Parts(ABC):
         )
 
         # What the worker has yet to write
-        self.lines = lines = WaitingLines(on_join=self._leave_out, on_return=self._take_back)
+        self.lines = lines = WaitingLines(on_join=self._leave_out, on_recall=self._recall)
         self.ready = ready = ReadyCache(storage, slots.most, slots.attempts, lines)
         self.keyed = keyed = KeyedReady(registry, limiter.keyed_types, lines)
         self.precedence = precedence = Precedence(
@@ -226,9 +226,9 @@ class Parts(ABC):
     def _leave_out(self, waiter: Waiter) -> None:
         self.ready.leave_out(waiter.id)
 
-    def _take_back(self, waiter: Waiter) -> None:
-        self.ready.take_back(waiter.id)
-        self.keyed.take_back(waiter)
+    def _recall(self, waiter: Waiter) -> None:
+        self.ready.recall(waiter.id)
+        self.keyed.recall(waiter)
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

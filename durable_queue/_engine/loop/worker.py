@@ -163,7 +163,9 @@ class Worker:
             parts.precedence.observe(tx)
             if parts.lines.waiters:
                 parts.lines.observe(tx)
-            if tx.records and (parts.precedence.holds_back or (parts.lines.waiters and parts.lines.has_open)):
+            if tx.records and (
+                parts.precedence.holds_back or (parts.lines.waiters and parts.lines.first_open)
+            ):
                 # The task that another was waiting for may have ended, or may be held now.
                 parts.timers.note_may_be_ready()
             if parts.keyed.types:

@@ -1,8 +1,11 @@
 """Ready tasks that have to wait cost other claims nothing. The tests count function calls and records, not time."""
 
+import gc
+import tracemalloc
+
 import pytest
 
-from durable_queue import MemoryQueueStorage, RateLimit, Save, TaskStatus, task
+from durable_queue import MemoryQueueStorage, RateLimit, Save, TaskCompleted, TaskStatus, task
 from durable_queue.storage import ForwardingStorage, ReadyHead
 from durable_queue.testing import advance
 from tests.queue.common import (
@@ -14,6 +17,7 @@ from tests.queue.common import (
     memory_only,
     record_of,
     run_all,
+    sqlite_only,
     statuses,
     tries,
 )
@@ -43,6 +47,7 @@ class CountsRecords(ForwardingStorage):
     """Counts the records that the queue reads, and its writes."""
 
     records = writes = 0
+    read_past = ForwardingStorage.read_past
 
     async def forward(self, name, method, /, *args, **options):
         answer = await method(*args, **options)
@@ -227,3 +232,116 @@ async def test_an_override_of_read_ahead_is_not_bypassed(make_queue, storage, ba
 
     assert behind in seen
     assert await statuses(queue, [behind]) == ["completed"]
+
+
+@memory_only
+async def test_an_override_of_forward_sees_only_the_reads_that_it_knows(make_queue, storage):
+    """C5.18."""
+    names = set()
+
+    class Watching(ForwardingStorage):
+        async def forward(self, name, method, /, *args, **options):
+            names.add(name)
+            return await method(*args, **options)
+
+    queue = make_queue(storage=Watching(storage), tasks=[broken, throttled, job, clean_up], work=succeed)
+    await queue.start()
+    await add_cleanups(queue, ["a", "b"])
+    await queue.wait(await queue.enqueue(Work()))
+
+    assert names & {"read_ahead", "read_past"} == {"read_ahead"}
+
+
+@memory_only
+async def test_a_task_that_waits_for_two_rates_does_not_delay_its_line(queue, clock):
+    """S3.10, S14.4."""
+    queue.register(Work, succeed)
+    queue.add_rate_limit("host", RateLimit(1, per=SECOND), key_of=lambda _: "host")
+    queue.add_rate_limit("user", RateLimit(1, per=HOUR), key_of=lambda work: work.n)
+    queue.set_max_concurrent_tasks(4)
+    ids = await queue.enqueue_all([Work(user) for user in (1, 2, 1, 3, 4)])
+    await run_all(queue)
+
+    await advance(queue, clock, 3 * SECOND)
+
+    assert await statuses(queue, ids) == ["completed", "completed", "pending", "completed", "completed"]
+
+
+@memory_only
+@pytest.mark.parametrize(("priority", "order"), [(1, ["hit", "cleanup"]), (0, ["cleanup", "hit"])])
+async def test_a_hit_and_a_task_that_leaves_its_line_keep_their_order(make_queue, priority, order):
+    """S3.10."""
+
+    @task(cache="arguments")
+    async def fetch() -> None: ...
+
+    queue = make_queue(tasks=[broken, throttled, job, clean_up], max_concurrent_tasks=1)
+    queue.register(fetch, rate_limit=RateLimit(1, per=HOUR))
+    await queue.enqueue(fetch.bind())
+    await run_all(queue)
+    [cleanup] = await add_cleanups(queue, ["a"])
+    await queue.pause()
+    await queue.cancel((await queue.get_tasks(type=throttled))[0].id)
+    names = {cleanup: "cleanup", await queue.enqueue(fetch.bind(), priority=priority): "hit"}
+
+    with queue.subscribe(TaskCompleted) as events:
+        await queue.resume()
+        assert [names[(await anext(events)).task_id] for _ in order] == order
+
+
+@memory_only
+@pytest.mark.parametrize("delay", [0 * SECOND, SECOND])
+async def test_a_new_task_is_found_when_all_others_of_its_type_wait(make_queue, clock, delay):
+    """S3.10: a type at its limit makes the claims read by type."""
+    queue = make_queue(tasks=[broken, throttled, job, clean_up])
+    queue.register(Work, succeed, rate_limit=RateLimit(1, per=HOUR))
+    await queue.enqueue(Work())
+    await run_all(queue)
+    await add_cleanups(queue, ["a"] * 70)
+
+    new = await queue.enqueue(clean_up.bind("new"), delay=delay)
+    await queue.enqueue(Work())
+    await advance(queue, clock, SECOND)
+
+    assert await statuses(queue, [new]) == ["completed"]
+
+
+@pytest.mark.slow
+@sqlite_only
+async def test_large_tasks_outside_the_lines_hide_no_other_task(queue, network):
+    """S3.10, S14.4: a closed gate makes the claim read by type, and cached calls join no line."""
+
+    @task(cache="arguments")
+    async def fetch(host: str, body: str) -> None: ...
+
+    for function in broken, throttled, job, clean_up, fetch:
+        queue.register(function)
+    queue.register(Work, succeed, requires=["network"])
+    queue.add_rate_limit("host", RateLimit(1, per=HOUR), types=[fetch], key_of=lambda call: call.host)
+    network.close()
+    await queue.start()
+    await add_cleanups(queue, ["a"])
+    await queue.enqueue_all([fetch.bind("busy", letter * 3_000_000) for letter in "abc"])
+
+    behind = await queue.enqueue(fetch.bind("free", ""))
+    await queue.drain()
+
+    assert await statuses(queue, [behind]) == ["completed"]
+
+
+@pytest.mark.slow
+@sqlite_only
+async def test_large_payloads_do_not_wait_in_memory(make_queue):
+    """S3.7, S3.10."""
+    queue = make_queue(tasks=[clean_up])
+    queue.add_rate_limit("disk", RateLimit(1, per=HOUR), key_of=lambda _: "disk")
+    await queue.enqueue_all([clean_up.bind("x" * 200_000) for _ in range(100)])
+    tracemalloc.start()
+    try:
+        await run_all(queue)
+        gc.collect()
+        held, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert held < 10_000_000
