@@ -23,6 +23,9 @@ from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 MAX_SKIPPED = 500
 """How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
 
+MAX_WAITING_FOR_RATES = 2 * MAX_SKIPPED
+"""How many tasks of one type wait in lines for rates. A claim without lines may look this far too: its reads double."""
+
 MAX_HIDDEN = 100
 """How many more ready tasks are read at most, to make up for those that the transaction has changed."""
 
@@ -208,30 +211,19 @@ class _Search:
                 self._skip(task)
             elif self._limits is None or self._limits.admits(task):
                 self.claimed.append(claim(tx, task))
-            elif self._skip_for_limit(task, self._limits):
-                break
+            else:
+                self._skip_for_limit(task, self._limits)
         return expired
 
-    def _skip_for_limit(self, task: StoredTask, limits: StartLimits) -> bool:
-        """Skip a task that was not admitted, in a line if possible. Return whether the lines of its type are full."""
-        if self._lines is None or (line := limits.line_for(task)) is None:
-            self._skip(task)
-        elif self._lines.timed_before(task) + 1 >= self._reach():
-            self.skipped.add(task.id)
-            self._given_up.add(task.type)
-            return True
-        elif self._lines.join(self._tx, task, *line):
-            self.skipped.add(task.id)
-        else:
-            self._skip(task)
-        return False
-
-    def _reach(self) -> int:
-        """Return how many tasks of a type a search without lines would see: its reads double until it gives up."""
-        reach = self._slots - len(self.claimed)
-        while reach <= MAX_SKIPPED:
-            reach *= 2
-        return reach
+    def _skip_for_limit(self, task: StoredTask, limits: StartLimits) -> None:
+        """Skip a task that was not admitted, and have it wait in a line if it can."""
+        if self._lines is not None and (line := limits.line_for(task)) is not None:
+            if self._lines.timed_before(task) >= MAX_WAITING_FOR_RATES:
+                self._given_up.add(task.type)
+            elif self._lines.join(self._tx, task, *line):
+                self.skipped.add(task.id)
+                return
+        self._skip(task)
 
     def _skip(self, task: StoredTask) -> None:
         """Leave a task out of further reads, and its whole type after `MAX_SKIPPED` such tasks."""

@@ -15,6 +15,7 @@ from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._ordering import is_eligible, is_expired
+from durable_queue.clock import EPOCH
 from durable_queue.tasks import StoredTask, TaskStatus
 
 LONG_WAIT = timedelta(minutes=1)
@@ -27,6 +28,7 @@ class Claimer:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._successors = Successors()
+        self._latest = EPOCH
 
     def free_slots(self, being_freed: int = 0, single: Batch | None = None) -> int:
         """Return how many tasks may be claimed now.
@@ -98,8 +100,12 @@ class Claimer:
         """Open the lines whose causes may have ended."""
         parts = self._parts
         if parts.lines.waiters:
+            if tx.now < self._latest:
+                # The clock has gone back, so a part that a cleanup waits for may not be ready any more.
+                parts.lines.open_all()
             parts.lines.open_due(microseconds(parts.clock))
             parts.precedence.open_lines(tx, self._running(batch))
+        self._latest = tx.now
 
     def _running(self, batch: Batch, claimed: Sequence[StoredTask] = ()) -> Iterator[StoredTask]:
         """Yield the tasks that run once the outcomes of a batch and some claims are stored."""

@@ -186,13 +186,13 @@ async def test_a_start_looks_past_five_hundred_tasks_whose_keys_have_to_wait(mak
     """S14.4: that bounds what a start can cost; what is farther back has its turn when those before it are gone."""
     queue = make_queue(max_concurrent_tasks=16)
     queue.register(Fetch, starts)
-    queue.add_rate_limit("host", RateLimit(300, per=SECOND), key_of=lambda task: task.host)
-    await queue.enqueue_all([Fetch("a", n) for n in range(1200)])
+    queue.add_rate_limit("host", RateLimit(600, per=SECOND), key_of=lambda task: task.host)
+    await queue.enqueue_all([Fetch("a", n) for n in range(1700)])
     await queue.enqueue(Fetch("b"))
     await run_all(queue)
     assert [start for start in starts.all if start[1][0] == "b"] == []
-    await advance(queue, clock, 2 * SECOND)
-    assert [start for start in starts.all if start[1][0] == "b"] == [(2, ("b", 0))]
+    await advance(queue, clock, SECOND)
+    assert [start for start in starts.all if start[1][0] == "b"] == [(1, ("b", 0))]
 
 
 async def test_no_other_type_waits_behind_the_backlog_of_a_key(queue):

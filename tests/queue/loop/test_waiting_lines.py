@@ -345,3 +345,24 @@ async def test_large_payloads_do_not_wait_in_memory(make_queue):
         tracemalloc.stop()
 
     assert held < 10_000_000
+
+
+@memory_only
+async def test_a_part_that_is_not_due_any_more_lets_its_cleanup_start(make_queue, clock):
+    """S3.10, S4.10: the clock has gone back."""
+    queue = make_queue(tasks=[broken, job, clean_up], work=succeed)
+    queue.register(throttled, rate_limit=RateLimit(1, per=HOUR))
+    await queue.enqueue(throttled.bind())
+    failed = await queue.enqueue(
+        job.bind([broken.bind().output, throttled.bind().options(delay=SECOND).output])
+    )
+    cleanup = await queue.enqueue(clean_up.bind("a"), depends_on=[failed], on_dependency_failure=RUN)
+    clock.advance(SECOND)
+    await run_all(queue)
+    assert await statuses(queue, [cleanup]) == ["pending"]
+
+    clock.set(clock.now() - SECOND)
+    await queue.enqueue(Work())
+    await queue.drain()
+
+    assert await statuses(queue, [cleanup]) == ["completed"]
