@@ -51,8 +51,8 @@ PAGE_BYTES: Final = 1024
 _CACHE_BYTES, _CACHE_PAGES = 16_000_000, 4000
 """The limits of SQLite's cache. Many commits visit every cached page, so more pages would slow a large file down."""
 
-_CHECKPOINT_BYTES: Final = 1000 * 4096
-"""How much the log takes before a checkpoint. This is SQLite's default of 1,000 pages at its default page size."""
+_CHECKPOINT_BYTES: Final = 2000 * PAGE_BYTES
+"""The least that the log takes before a checkpoint. Large tasks want more, but commits are slow while the log grows."""
 
 WAL_LIMIT: Final = 64 * 1024 * 1024
 """The longest write-ahead log that is left as it is."""

@@ -32,7 +32,7 @@ async def test_a_lone_enqueue_writes_less_than_20_kb(storage, path, clock):
     assert 1_000 < path.with_name("queue.db-wal").stat().st_size / 100 < 20_000
 
 
-@pytest.mark.parametrize(("made_with", "size", "pages_of_log"), [(None, 1024, 4000), (4096, 4096, 1000)])
+@pytest.mark.parametrize(("made_with", "size", "pages_of_log"), [(None, 1024, 2000), (4096, 4096, 1000)])
 async def test_a_file_keeps_its_page_size_through_compaction_and_backup(path, made_with, size, pages_of_log):
     """S10.14."""
     if made_with:
