@@ -157,7 +157,6 @@ class Drafting:
         self._nodes = list(nodes)
         self._now = now.astimezone(UTC)
         self._names: dict[Call[Any], str] | None = None
-        self._given = len(self._nodes)
         self._ids = _RandomIds(self._now)
         # The options of the last node, and a record that has them.
         self._options: dict[str, Any] | None = None
@@ -181,18 +180,21 @@ class Drafting:
     async def collect(self, check: Callable[[], object] = lambda: None) -> list[Draft]:
         """Return the drafts, giving the event loop a turn now and then; `check` is called after each."""
         drafts: list[Draft] = []
+        given = len(self._nodes)
         # The list grows meanwhile.
         for node in self._nodes:
-            drafts.append(self._draft(node))
+            drafts.append(self._draft(node, given))
             if len(drafts) % CHECKPOINT_EVERY == 0 and len(drafts) < len(self._nodes):
                 await checkpoint()
                 check()
         return drafts
 
     def __iter__(self) -> Iterator[Draft]:
-        return (self._draft(node) for node in self._nodes)
+        given = len(self._nodes)
+        return (self._draft(node, given) for node in self._nodes)
 
-    def _draft(self, node: Node) -> Draft:
+    def _draft(self, node: Node, given: int) -> Draft:
+        """Return the draft of a node. The first `given` nodes are those of the caller, and the others their inputs."""
         task_type, options = self._drafter.registry.of(node.task), node.options
         if options is not self._options:
             # The tasks of a list share one dict, which is checked once.
@@ -220,7 +222,7 @@ class Drafting:
         except PayloadError as error:
             if task_type.signature is None:
                 raise
-            which = _which_call(node.task, [one.task for one in self._nodes[: self._given]])
+            which = _which_call(node.task, [one.task for one in self._nodes[:given]])
             raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
         return Draft(
             node.name,
