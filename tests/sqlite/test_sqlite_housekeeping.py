@@ -49,7 +49,7 @@ def pages_in_file_alone(path):
 @pytest.mark.parametrize("is_large", [False, True])
 async def test_the_log_of_a_quiet_queue_is_brought_into_the_file(path, queue, clock, is_large):
     """S17.10: after some seconds without a write the file has everything; a log above 1 MiB is emptied."""
-    await queue.wait(await queue.enqueue(Anything("x" * 2 * MIB if is_large else "x")))
+    await queue.wait(await queue.enqueue(Anything("x" * (3 * MIB // 2) if is_large else "x")))
     before = log_size(path)
     pages = execute(path, "PRAGMA page_count")[0][0]
     assert pages_in_file_alone(path) < pages

@@ -4,11 +4,11 @@ import os
 
 import pytest
 
-from durable_queue import Delete, DurableQueue, Save, TaskStatus
+from durable_queue import Delete, DurableQueue, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file import place
 from tests.platforms import needs_linux, needs_posix
-from tests.sqlite.support import execute, ids, on_connection, other_connection, query, save_all, task, waiting
+from tests.sqlite.support import execute, ids, other_connection, query, save_all, task, waiting
 from tests.support import Work
 
 pytestmark = pytest.mark.medium
@@ -58,17 +58,6 @@ async def test_a_new_shared_database_has_the_default_page_size(path):
     """S10.14."""
     async with SqliteQueueStorage(path, shared=True):
         assert page_size(path) == page_size(":memory:") != 1024
-
-
-async def test_a_lone_insert_reads_no_table(storage):
-    """S10.14."""
-    await storage.save(task("first"))
-    seen = []
-    await on_connection(storage, lambda database: database.set_trace_callback(seen.append))
-
-    await storage.apply([Save(task("second"))])
-
-    assert [statement.split()[0] for statement in seen] == ["BEGIN", "PRAGMA", "INSERT", "INSERT", "COMMIT"]
 
 
 @pytest.mark.parametrize("by_other", [False, True])

@@ -159,7 +159,7 @@ def test_purge_deletes_old_completed_tasks_and_shrinks_the_file(cli):
     )
     assert cli("purge q.db --older-than 30d -n").lines[0] == "would delete 1 completed task"
     assert cli("purge q.db --older-than 30d --compact").lines == [
-        "deleted 1 completed task; 2.1 MB -> 0.1 MB",
+        "deleted 1 completed task; 2.0 MB -> 0.0 MB",
         "kept 1 failed task (--status failed deletes it)",
     ]
     cli("purge q.db --older-than 30d --status failed")

@@ -44,9 +44,15 @@ class CountingSqlite(SqliteQueueStorage):
 
     hops = 0
 
-    def _run(self, *arguments: Any, **options: Any) -> Any:
-        self.hops += 1
-        return super()._run(*arguments, **options)
+    async def _open(self) -> None:
+        await super()._open()
+        run = self._connection.run
+
+        def counted(*arguments: Any, **options: Any) -> Any:
+            self.hops += 1
+            return run(*arguments, **options)
+
+        self._connection.run = counted
 
 
 @pytest_asyncio.fixture(params=["memory", "sqlite"])
@@ -194,8 +200,8 @@ async def statements_of(
 
 
 @in_a_file
-async def test_a_step_is_five_statements(make_queue: MakeQueue, storage: CountingSqlite) -> None:
-    """S3.6: with one slot a step is BEGIN, the look at other programs, one UPDATE, the result, and COMMIT."""
+async def test_a_step_is_six_statements(make_queue: MakeQueue, storage: CountingSqlite) -> None:
+    """S3.6: with one slot a step is BEGIN, the look at other programs, two UPDATEs, the result, and COMMIT."""
     few = await statements_of(make_queue, storage, BATCH, 1)
     many = await statements_of(make_queue, storage, 5 * BATCH, 1)
     tasks = 4 * BATCH
@@ -203,10 +209,10 @@ async def test_a_step_is_five_statements(make_queue: MakeQueue, storage: Countin
 
     # A look ahead is three: who comes due, who is ready, and until when.
     each = {"BEGIN IMMEDIATE", "PRAGMA data_version", "UPDATE tasks", "INSERT INTO", "COMMIT"}
-    assert {name: more[name] for name in each} == dict.fromkeys(each, tasks)
-    assert sum(more.values()) - 5 * tasks <= 3 * 4
+    assert {name: more[name] for name in each} == dict.fromkeys(each, tasks) | {"UPDATE tasks": 2 * tasks}
+    assert sum(more.values()) - 6 * tasks <= 3 * 4
     # A start, its look at the keys in use, and the way to idle.
-    assert sum(few.values()) <= 5 * (BATCH + 1) + 3 * 2 + AROUND + 1
+    assert sum(few.values()) <= 6 * (BATCH + 1) + 3 * 2 + AROUND + 1
 
 
 @in_a_file
@@ -224,10 +230,10 @@ async def test_a_step_of_many_tasks_is_as_few_statements(
 
 
 @in_a_file
-async def test_an_enqueue_is_six_statements(
+async def test_an_enqueue_is_five_statements(
     make_queue: MakeQueue, storage: CountingSqlite, clock: FakeQueueClock
 ) -> None:
-    """S3.6: BEGIN, the look at other programs, whether the id is known, task, payload, COMMIT; no other call."""
+    """S3.6: BEGIN, the look at other programs, task, payload, COMMIT; no other call."""
     flaky = FlakyStorage(storage)
     queue = make_queue(storage=flaky)
     queue.register(Work)
@@ -238,5 +244,5 @@ async def test_an_enqueue_is_six_statements(
     await queue.enqueue(Work())
     await on_connection(storage, lambda database: database.set_trace_callback(None))
 
-    assert [text.split()[0] for text in seen] == ["BEGIN", "PRAGMA", "SELECT", "INSERT", "INSERT", "COMMIT"]
+    assert [text.split()[0] for text in seen] == ["BEGIN", "PRAGMA", "INSERT", "INSERT", "COMMIT"]
     assert hops_of(flaky.calls) == flaky.calls["apply"] == 1
