@@ -9,7 +9,7 @@ from enum import Enum
 import attrs
 
 from durable_queue._util.system_load import load_reader
-from durable_queue.clock import Duration, check_span
+from durable_queue.clock import Duration, SystemQueueClock, check_span
 
 __all__ = ["AdaptiveConcurrency", "ConcurrencyDecision", "ConcurrencyReason", "SystemLoad"]
 
@@ -103,7 +103,7 @@ class AdaptiveConcurrency:
             if ceiling is not None and not 0 < ceiling <= 1:
                 raise ValueError(f"{name} must be above 0 and at most 1, not {ceiling}")
         if self.load is None and (self.max_cpu, self.max_memory) != (None, None):
-            read = load_reader()
+            read = load_reader(SystemQueueClock().monotonic)
 
             def load() -> SystemLoad:
                 cpu, memory = read()

@@ -21,6 +21,7 @@ from durable_queue._times import as_timedelta as as_timedelta
 from durable_queue._times import check_instant as check_instant
 from durable_queue._times import check_span as check_span
 from durable_queue._times import later as later
+from durable_queue._util.loops import running_loop as running_loop
 
 __all__ = ["FAKE_START", "Duration", "FakeQueueClock", "QueueClock", "SystemQueueClock", "TimerHandle"]
 
@@ -338,14 +339,6 @@ class _Timer:
 
     def cancel(self) -> None:
         self._clock._timers.pop(self, None)  # noqa: SLF001  # a timer is a part of its clock
-
-
-def running_loop() -> asyncio.AbstractEventLoop | None:
-    """Return the event loop that the caller runs in, or None."""
-    try:
-        return asyncio.get_running_loop()
-    except RuntimeError:
-        return None
 
 
 def _raise(errors: list[Exception]) -> None:

@@ -7,14 +7,12 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from durable_queue.clock import SystemQueueClock
-
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
 
 _OWN_CGROUPS = Path("/proc/self/cgroup")
 
 
-def load_reader() -> Callable[[], tuple[float, float]]:
+def load_reader(monotonic: Callable[[], float]) -> Callable[[], tuple[float, float]]:
     """Return a function that gives the used fractions of processor time, since its last call, and of memory."""
     try:
         import psutil  # noqa: PLC0415 - an extra, and only for ceilings
@@ -22,7 +20,7 @@ def load_reader() -> Callable[[], tuple[float, float]]:
         raise ModuleNotFoundError(
             'max_cpu and max_memory need psutil: pip install "durable-queue[load]", or give load='
         ) from None
-    process, clock, processors = psutil.Process(), SystemQueueClock(), processor_limit()
+    process, processors = psutil.Process(), processor_limit()
     memory = min(psutil.virtual_memory().total, _memory_limit() or math.inf)
     if processors is not None and (processors >= psutil.cpu_count() or _processor_seconds() is None):
         processors = None
@@ -30,7 +28,7 @@ def load_reader() -> Callable[[], tuple[float, float]]:
     def work() -> tuple[float, float]:
         """Return the processor time used and the processor time available, in seconds."""
         if processors is not None:
-            return _processor_seconds() or 0, clock.monotonic() * processors
+            return _processor_seconds() or 0, monotonic() * processors
         times = psutil.cpu_times()
         possible = sum(times[:8])  # Linux includes the later fields, guest time, in these
         return possible - times.idle - getattr(times, "iowait", 0), possible
