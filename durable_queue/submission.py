@@ -50,8 +50,8 @@ from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, Queu
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 if TYPE_CHECKING:
-    from durable_queue._encryption.cipher import Cipher
     from durable_queue.encryption import Keys
+    from durable_queue.encryption._cipher import Cipher
 
 __all__ = ["Lookups", "Submission", "Submitter", "TransactionReader"]
 
@@ -227,7 +227,8 @@ class Submission(Generic[T]):
 
 
 async def _encrypted(tasks: list[StoredTask], cipher: Cipher, reader: TransactionReader) -> list[StoredTask]:
-    from durable_queue._encryption import agreement, records  # noqa: PLC0415 - most programs have no keys
+    from durable_queue.encryption import _agreement as agreement  # noqa: PLC0415 - most programs have no keys
+    from durable_queue.encryption import _records as records  # noqa: PLC0415 - most programs have no keys
 
     if Capability.ENCRYPTION in reader.capabilities:
         cipher = await agreement.agree(cipher, reader, reader.is_consumed)

@@ -10,17 +10,17 @@ from durable_queue.storage import QueueStorage, StoredStep
 from durable_queue.tasks import StoredTask, effect_key
 
 if TYPE_CHECKING:
-    from durable_queue._encryption.cipher import MarkerCipher
-    from durable_queue._encryption.storage import EncryptedStorage
     from durable_queue.encryption import Keys
+    from durable_queue.encryption._cipher import MarkerCipher
+    from durable_queue.encryption._storage import EncryptedStorage
 
 
 def encryption_layer(storage: QueueStorage, keys: Keys | None) -> EncryptedStorage | None:
     """Return the layer that a queue with these keys puts in front of its storage; None without keys."""
     if keys is None:
         return None
-    from durable_queue._encryption.storage import EncryptedStorage  # noqa: PLC0415 - as below
     from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
+    from durable_queue.encryption._storage import EncryptedStorage  # noqa: PLC0415 - as below
 
     return EncryptedStorage(storage, cipher_of(keys))
 

@@ -42,7 +42,7 @@ from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
-    from durable_queue._encryption.cipher import MarkerCipher
+    from durable_queue.encryption._cipher import MarkerCipher
 
 T = TypeVar("T")
 Dumps = Callable[[Any], bytes]

@@ -44,7 +44,7 @@ def asks_datetime(node):
             "import durable_queue_sqlite",
             ["durable_queue._engine.attempts.steps", "multiprocessing", "distributed", "starlette"],
         ),
-        ("import durable_queue_sqlite, durable_queue.testing", ["opentelemetry", "durable_queue._telemetry"]),
+        ("import durable_queue_sqlite, durable_queue.testing", ["opentelemetry", "durable_queue.telemetry"]),
         ("import durable_queue_sqlite, durable_queue._command.operate.perform", ["psycopg", "django"]),
         ("import durable_queue.testing", ["aiosqlite", "sqlite3", "filelock", "pytest", "hypothesis"]),
         ("import durable_queue_sqlite", ["pytest", "hypothesis", "freezegun", "contract_tests"]),

@@ -17,7 +17,7 @@ from durable_queue import (
     TaskEnqueued,
     TaskStarted,
 )
-from durable_queue._blocking.exiting import close_unclosed
+from durable_queue.blocking._exiting import close_unclosed
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops
 from tests.support import Work

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from durable_queue import FakeQueueClock, MemoryQueueStorage, RunState, StorageError
-from durable_queue._blocking.loop_thread import LoopThread
+from durable_queue.blocking._loop_thread import LoopThread
 
 
 class Away(MemoryQueueStorage):

@@ -95,9 +95,9 @@ def test_the_law_holds_in_a_pool():
             "a warning is missing",
         ),
         ("_engine.caching.turns.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
-        ("_script.program.Program.differences", lambda *_: [], 42, "a change is not named"),
+        ("script._edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
         (
-            "_script.resuming.Resuming._harm",
+            "script._resuming.Resuming._harm",
             lambda *_: None,
             3,
             "a completed uncached call is repeated",
@@ -157,8 +157,8 @@ class _Endless(deque):
     [
         ("_engine.caching.by_value.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
         ("_engine.caching.by_value.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
-        ("_script.carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
-        ("_script.keys.deque", _Endless, 4, laws.SHARED_KEY),
+        ("script._carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
+        ("script._keys.deque", _Endless, 4, laws.SHARED_KEY),
         (
             "_engine.attempts.context.effect_key",
             lambda task: f"{task.sequence} {task.payload_text}",

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from durable_queue._caching.outline import Outline
 from durable_queue._caching.parts import Parts
+from durable_queue.script._edits.outline import Outline
 
 pytestmark = pytest.mark.medium
 

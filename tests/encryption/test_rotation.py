@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from durable_queue import Capability, DecryptionError, EncryptionError, QueueStateError, StorageError
-from durable_queue._encryption import rotation
+from durable_queue.encryption import _rotation as rotation
 from durable_queue.testing import FlakyStorage, MemoryEffects, advance, run_until_idle
 from durable_queue_sqlite._operations import encrypting
 from tests.encryption import support

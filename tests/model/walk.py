@@ -868,7 +868,7 @@ def _small_batches() -> Iterator[None]:
     """So that the few tasks of a walk take several."""
     with (
         patch("durable_queue._core.retention.PURGE_BATCH", 2),
-        patch("durable_queue._encryption.rotation.BATCH", 3),
+        patch("durable_queue.encryption._rotation.BATCH", 3),
     ):
         yield
 

@@ -5,7 +5,7 @@ import pytest
 
 from contract_tests import make_task
 from durable_queue import StorageError, Update
-from durable_queue._encryption import rotation
+from durable_queue.encryption import _rotation as rotation
 from durable_queue.postgres import _rewriting, _writing
 from durable_queue.serialization import JsonText
 from durable_queue.storage import StoredStep

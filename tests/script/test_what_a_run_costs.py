@@ -8,8 +8,8 @@ import pytest
 
 from durable_queue import BlockingQueue, QueueStateError, TaskContext, run, task
 from durable_queue._core import transaction
-from durable_queue._script import session
-from durable_queue._script.internals import Internals
+from durable_queue.script import _session as session
+from durable_queue.script._internals import Internals
 from durable_queue_sqlite import SqliteQueueStorage, _connection
 from durable_queue_sqlite._sql import row_format
 from tests.script.functions import each, upper
@@ -60,7 +60,7 @@ def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_resuming():
     unused = [
         "durable_queue._core.explaining",
         "durable_queue._engine.calls.operations",
-        "durable_queue._script.resuming",
+        "durable_queue.script._resuming",
         "durable_queue.adaptive",
         "durable_queue.explanations",
         "durable_queue.limits",

@@ -21,7 +21,7 @@ from tests.waiting import eventually
 IDLE = {"ready": 0, "running": 0, "oldest_ready_age": 0}
 
 
-patient = patch("durable_queue._telemetry.gauges.SURVEY_SECONDS", 200)
+patient = patch("durable_queue.telemetry._gauges.SURVEY_SECONDS", 200)
 """A loaded machine may take long for a count; a wait for one that never ends outlasts the test's timeout."""
 
 
@@ -112,7 +112,7 @@ async def test_a_storage_that_stalls_or_fails_holds_up_no_collection(recording, 
     stall = storage.gate("survey")
 
     with monkeypatch.context() as briefly:
-        briefly.setattr("durable_queue._telemetry.gauges.SURVEY_SECONDS", 0.01)
+        briefly.setattr("durable_queue.telemetry._gauges.SURVEY_SECONDS", 0.01)
         assert await asyncio.to_thread(recording.gauges) == IDLE
     await stall.reached()
     storage.fail_until_cleared("survey")
@@ -157,7 +157,7 @@ def test_a_blocking_queue_has_gauges(recording, clock, tmp_path):
 SET_LATER = """
 from opentelemetry import metrics, trace
 from durable_queue import BlockingQueue, MemoryQueueStorage, task
-from durable_queue._telemetry import gauges
+from durable_queue.telemetry import _gauges as gauges
 from durable_queue.telemetry import instrument
 from tests.telemetry.recording import Recording
 

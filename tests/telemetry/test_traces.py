@@ -24,7 +24,7 @@ from durable_queue import (
     TaskContext,
     task,
 )
-from durable_queue._telemetry.current_span import CurrentSpan
+from durable_queue._runners.current_span import CurrentSpan
 from durable_queue.encryption import Keys, new_key
 from durable_queue.telemetry import instrument
 from durable_queue.testing import advance, crash

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from durable_queue import EncryptionError, StoredTask, TaskStatus
-from durable_queue._encryption import rotation
 from durable_queue.encryption import Keys
+from durable_queue.encryption import _rotation as rotation
 from durable_queue.testing import FlakyStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations import encrypting

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from durable_queue import Call, StoredTask, TaskFailedError, TaskStatus, run
-from durable_queue._script.marks import RETURNED, mark_of
+from durable_queue.script._marks import RETURNED, mark_of
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.torture import script
 from tests.torture.death import Death, Kill, Moment
@@ -194,7 +194,7 @@ def main(sweep: Callable[[Path, int, int], dict[str, int]], promise: str) -> int
     arguments = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="script-", dir=arguments.folder)).resolve()
     # Once, and not in every process.
-    for module in ("_script.session", "_caching.code"):
+    for module in ("script._session", "_caching.code"):
         import_module(f"durable_queue.{module}")
     try:
         sweeps = [sweep(folder / str(slots), slots, arguments.every) for slots in arguments.slots or SLOTS]

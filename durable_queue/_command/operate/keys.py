@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from durable_queue import DurableQueue, EncryptionError
-from durable_queue._encryption.key_text import KEY_BYTES, VARIABLE, read_keys
+from durable_queue._util.key_text import KEY_BYTES, VARIABLE, read_keys
 from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:

@@ -42,9 +42,9 @@ from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
-    from durable_queue._encryption.cipher import MarkerCipher
     from durable_queue._engine.attempts.step_store import StepStore
     from durable_queue._engine.attempts.steps import Steps
+    from durable_queue.encryption._cipher import MarkerCipher
 
 T = TypeVar("T")
 

@@ -27,7 +27,7 @@ from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 if TYPE_CHECKING:
-    from durable_queue._encryption.requests import RequestCipher
+    from durable_queue.encryption._requests import RequestCipher
 
 T = TypeVar("T")
 
@@ -54,7 +54,7 @@ class Bodies:
             await encrypting.agree()
         if storage is None or not operation.has_contents:
             return cls()
-        from durable_queue._encryption.requests import RequestCipher  # noqa: PLC0415 - most programs have no keys
+        from durable_queue.encryption._requests import RequestCipher  # noqa: PLC0415 - most programs have no keys
 
         cipher = await storage.cipher_for_queries() if is_query else storage.cipher
         return cls(None if cipher is None else RequestCipher(cipher, urandom(16).hex()))
@@ -67,7 +67,7 @@ class Bodies:
             return cls(withholds=storage is not None)
         if storage is None or key_id not in storage.cipher.key_ids:
             return cls(lacks_key=True)
-        from durable_queue._encryption.requests import RequestCipher  # noqa: PLC0415 - as above
+        from durable_queue.encryption._requests import RequestCipher  # noqa: PLC0415 - as above
 
         # The caller's key, since it may lack the newest.
         return cls(RequestCipher(storage.cipher.using(key_id), request.id))
@@ -143,7 +143,7 @@ def _converter(*, withholds: bool = False) -> cattrs.Converter:
 
 
 def _withhold_contents(converter: cattrs.Converter) -> None:
-    from durable_queue._encryption.records import without_contents  # noqa: PLC0415 - as above
+    from durable_queue.encryption._records import without_contents  # noqa: PLC0415 - as above
 
     def of_failure(failure: TaskFailure) -> TaskFailure:
         if not has_contents(failure):

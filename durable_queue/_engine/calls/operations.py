@@ -380,8 +380,8 @@ class Reencrypt(Operation[int]):
         return await caller.change(lambda tx: self._next_batch(tx, target.parts.encrypting))
 
     async def _next_batch(self, tx: Transaction, encrypting: Encrypting) -> int | Operation[int]:
-        from durable_queue._encryption.requests import rewritten_body  # noqa: PLC0415 - as below
-        from durable_queue._encryption.rotation import Rotation  # noqa: PLC0415 - most programs have no keys
+        from durable_queue.encryption._requests import rewritten_body  # noqa: PLC0415 - as below
+        from durable_queue.encryption._rotation import Rotation  # noqa: PLC0415 - most programs have no keys
 
         def body_of(request: Request) -> str:
             kind = OPERATIONS.get(request.verb, Operation)

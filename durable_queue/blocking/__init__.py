@@ -1,0 +1,523 @@
+"""`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop."""
+
+from __future__ import annotations
+
+import atexit
+import contextvars
+import inspect
+import weakref
+from collections.abc import Callable, Coroutine, Generator, Iterable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial, wraps
+from threading import RLock
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
+
+import durable_queue
+from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
+from durable_queue._engine.calls.waits import MIN_READ_SECONDS
+from durable_queue._options import QueueEnqueueOptions, SharedOptions
+from durable_queue._util.checks import check_name, check_optional_delay
+from durable_queue._util.exports import set_module
+from durable_queue._util.fork import Process
+from durable_queue._util.frames import without_our_frames
+from durable_queue.blocking._completions import each_of
+from durable_queue.blocking._ctrl_c import warn_if_wait_lasts
+from durable_queue.blocking._events import BlockingSubscription as BlockingSubscription
+from durable_queue.blocking._exiting import EXIT_SECONDS, close_unclosed, end_if_idle, unclosed
+from durable_queue.blocking._inline import Deadline, Fallback, InlineCalls
+from durable_queue.blocking._loop_thread import LoopThread
+from durable_queue.calls import Call, TaskId
+from durable_queue.clock import Duration, QueueClock, SystemQueueClock
+from durable_queue.errors import QueueClosedError
+from durable_queue.events import QueueEvent
+from durable_queue.health import ProgressReport
+from durable_queue.queue import DurableQueue, RunState, completions_of, engine_of
+from durable_queue.serialization import Task
+from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
+
+__all__ = ["BlockingQueue", "BlockingSubscription"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+_Task = TypeVar("_Task", bound=Task)
+_Event = TypeVar("_Event", bound=QueueEvent)
+
+LAST_SECONDS = EXIT_SECONDS
+"""The name of `EXIT_SECONDS` in an earlier release."""
+
+
+@overload
+def _blocking_form(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingQueue, P], T]: ...
+@overload
+def _blocking_form(
+    method: Callable[Concatenate[Any, P], T],
+) -> Callable[Concatenate[BlockingQueue, P], T]: ...
+def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the blocking form of a method of `DurableQueue`, with its signature and docstring (S13.1)."""
+    is_async = inspect.iscoroutinefunction(method)
+
+    @wraps(method)
+    def blocking(self: BlockingQueue, *args: Any, **options: Any) -> Any:
+        # The loop may hold the closure after the call has returned, so it must not refer to `self`.
+        queue = self.asynchronous
+        with without_our_frames:
+            if is_async:
+                return self._open().call(lambda: method(queue, *args, **options))
+            return self._call_sync(lambda: method(queue, *args, **options))
+
+    blocking.__qualname__ = f"BlockingQueue.{method.__name__}"
+    blocking.__module__ = __name__
+    return blocking
+
+
+def _waiting_form(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], at_least: float = 0.0
+) -> Callable[Concatenate[BlockingQueue, P], T]:
+    """Return the blocking form of a method whose `timeout` has to hold while the storage stalls the loop (S13.13)."""
+
+    @wraps(_blocking_form(method))
+    def waiting(self: BlockingQueue, *args: Any, **options: Any) -> Any:
+        queue, fallback = self.asynchronous, None
+        timeout = check_optional_delay(options.pop("timeout", None), "timeout")
+        deadline = Deadline(self._clock, timeout)
+
+        def time_out() -> None:
+            raise TimeoutError(f"the storage did not answer within {timeout}")
+
+        if timeout is not None:
+            fallback = Fallback(time_out, max(timeout.total_seconds(), at_least))
+        call: Callable[..., object] = partial(method, queue, *args, **options)
+        with without_our_frames:
+            return self._open().call(lambda: call(timeout=deadline.left()), fallback=fallback)
+
+    return cast("Callable[..., T]", waiting)
+
+
+def _enqueueing_form(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[BlockingQueue, P], T]:
+    """Return the blocking form of a method whose `capture` has to run in the caller's thread (S25.6)."""
+
+    @wraps(_blocking_form(method))
+    def enqueueing(self: BlockingQueue, *args: Any, **options: Any) -> Any:
+        queue = self.asynchronous
+        with without_our_frames:
+            call = partial(self._open().call, lambda: method(queue, *args, **options))
+            return engine_of(queue).hooks.capture_here(call)
+
+    return cast("Callable[..., T]", enqueueing)
+
+
+def _constructor(
+    method: Callable[Concatenate[Any, P], None],
+) -> Callable[[Callable[..., None]], Callable[Concatenate[BlockingQueue, P], None]]:
+    """Give a constructor the signature of another one."""
+    return wraps(method)
+
+
+class BlockingQueue:
+    """A queue for programs without an event loop. You can call its methods from any thread.
+
+    It has the options and methods of `DurableQueue`. Each method blocks until it is done, and raises the same errors.
+    ``with`` starts and closes the queue, and also opens and closes the storage.
+
+    The queue runs an event loop in a thread of its own. The first call that needs the loop starts the thread and opens
+    the storage.
+
+    Task functions may be ``async`` or not. An ``async`` function must not block, so it awaits the methods of
+    `asynchronous` instead of calling these.
+
+    Args:
+        storage: where the tasks are stored. It must not be open yet, and only this queue may use the object.
+        options: the options of `DurableQueue`.
+
+    Attributes:
+        asynchronous: the `DurableQueue` inside. Use it in coroutines that run in the queue's event loop, such as
+            ``async`` task functions.
+    """
+
+    asynchronous: DurableQueue
+    _asynchronous_class = DurableQueue
+
+    @_constructor(DurableQueue.__init__)
+    def __init__(self, storage: QueueStorage, **options: Any) -> None:
+        self._clock: QueueClock = options.get("clock") or SystemQueueClock()
+        self._stop_grace: Duration | None = options.get("stop_grace")
+        with without_our_frames:
+            self.asynchronous = self._asynchronous_class(storage, **{**options, "clock": self._clock})
+        # A standby is usually part of a web worker, which would go on without its queue. The next worker would then
+        # take the same task over, and lose its queue too.
+        engine = engine_of(self.asynchronous)
+        engine.services.set_survives_exits(survives=engine.options.standby)
+        self._storage = storage
+        self._variables = contextvars.copy_context()
+        self._is_closed = False
+        self._thread: LoopThread | None = None
+        self._finalizer: weakref.finalize[[LoopThread], BlockingQueue] | None = None
+        self._is_shared = False  # whether more than one call has used the thread
+        self._locks: dict[Process, RLock] = {}
+
+    def __repr__(self) -> str:
+        return f"<BlockingQueue {'closed' if self.is_closed else self.run_state.value}>"
+
+    @property
+    def run_state(self) -> RunState:
+        """What the queue is doing."""
+        return RunState.IDLE if self._thread is None or self.is_closed else self.asynchronous.run_state
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close`, a signal, or a task's SystemExit or KeyboardInterrupt has closed the queue."""
+        return (
+            self._is_closed
+            or self.asynchronous.is_closed
+            or (self._thread is not None and self._thread.has_ended)
+        )
+
+    @property
+    def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
+        """See `DurableQueue.concurrency_decisions`."""
+        queue = self.asynchronous
+        return self._call_or_fall_back(lambda: queue.concurrency_decisions)
+
+    def start(self, *, paused: bool = False) -> None:
+        """Open the storage, and then do what `DurableQueue.start` does.
+
+        If the start fails, you can start the queue again. The storage is closed meanwhile, unless another call has used
+        it. Tasks see the context variables as they were when the queue was made, or at its ``with`` statement.
+
+        Args:
+            paused: whether to start no tasks until `DurableQueue.resume` is called.
+        """
+        queue = self.asynchronous
+        # The pauses are outside the lock, so that other calls get their own errors at once.
+        thread = engine_of(queue).lifecycle.server_wait().retry_blocking(self._open)
+        try:
+            # Not the caller's: a web application starts its queue inside the request of its first visitor.
+            self._variables.copy().run(thread.call, lambda: queue.start(paused=paused))
+        except BaseException:
+            # The caller gets the first error.
+            with suppress(Exception):
+                self._undo_open(thread)
+            raise
+
+    def stop(self, *, grace: Duration | None = None) -> list[str]:
+        """Start no more tasks, and wait for the running ones. `DurableQueue.stop` has the details.
+
+        Args:
+            grace: how long to wait before running tasks are interrupted. By default there is no limit.
+
+        Returns:
+            The ids of the tasks that were interrupted.
+        """
+        deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
+        # Only this thread sees its KeyboardInterrupt.
+        engine_of(self.asynchronous).lifecycle.notice_stop()
+        queue, thread = self.asynchronous, self._thread
+        if thread is None or not thread.is_open:
+            return []
+        try:
+            return cast("list[str]", thread.call(lambda: queue.stop(grace=deadline.left())))
+        except QueueClosedError:
+            return []
+
+    def close(self, *, grace: Duration | None = None) -> None:
+        """Stop the queue for good, end its subscriptions, close the storage and end the queue's thread.
+
+        Afterwards every method except `stop` and `close` raises `QueueClosedError`. A second call does nothing.
+
+        Args:
+            grace: how long to wait before running tasks are interrupted, as in `stop`.
+
+        Raises:
+            QueueStateError: the call comes from a task of this queue.
+            Exception: the storage could not be closed.
+        """
+        deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
+        engine_of(self.asynchronous).lifecycle.notice_stop()
+        with self._lock:
+            if self._thread is not None:
+                # Completes an opening that was interrupted. If it fails, there is nothing to close.
+                with suppress(Exception):
+                    self._open()
+            thread = self._thread
+            self._is_closed = self._is_closed or thread is None
+        if thread is None:
+            return
+        # The loop may have ended already.
+        with suppress(QueueClosedError):
+            thread.call(lambda: self.asynchronous.close(grace=deadline.left()))
+        thread.end()
+        unclosed.pop(thread, None)
+
+    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine in the queue's event loop, and return its result.
+
+        Use it to open and close resources that ``async`` task functions share.
+
+        Raises:
+            QueueStateError: the call comes from the event loop itself, where you must await instead. Or it comes from a
+                forked process.
+            QueueClosedError: the queue is closed.
+        """
+        try:
+            return cast(T, self._open().run(coroutine))
+        except BaseException:
+            if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+                # Refused, or interrupted before it began.
+                coroutine.close()
+            raise
+
+    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+        """Start a coroutine in the queue's event loop, and return a future without waiting.
+
+        This keeps a GUI from freezing, as in ``queue.begin(queue.asynchronous.cancel(task_id))``. The coroutines start
+        in the order of the calls. The first call on a queue does wait until the storage is open.
+
+        Returns:
+            A future for the coroutine's result or error. Cancelling the future cancels the coroutine. The future's
+            callbacks run in the queue's event loop.
+
+        Raises:
+            QueueClosedError: the queue is closed.
+            QueueStateError: the call comes from a forked process.
+        """
+        if not inspect.iscoroutine(coroutine):
+            raise TypeError("begin takes a coroutine, for example queue.asynchronous.cancel(task_id)")
+        try:
+            return self._open().begin(coroutine)
+        except Exception:
+            coroutine.close()
+            raise
+
+    def progress(self) -> dict[str, ProgressReport]:
+        """See `DurableQueue.progress`."""
+        queue, thread = self.asynchronous, self._open()
+        latest = None if self._asks_consumer else Fallback(engine_of(queue).progress.latest)
+        return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
+
+    def progress_of(self, task_id: str) -> ProgressReport | None:
+        """Return the latest progress report of a task's current attempt, or None.
+
+        If another process is the consumer, this waits for its answer, unlike `DurableQueue.progress_of`.
+        """
+        queue, is_in_loop = self.asynchronous, self._thread is not None and self._thread.is_current
+        if self._asks_consumer and not is_in_loop:
+            return self.progress().get(check_name(task_id, "task_id"))
+        return self._call_or_fall_back(lambda: queue.progress_of(task_id))
+
+    def set_max_concurrent_tasks(self, n: int) -> None:
+        """See `DurableQueue.set_max_concurrent_tasks`. This never waits, so a GUI can call it directly."""
+        if self.is_closed:
+            raise QueueClosedError("the queue is closed; make a new BlockingQueue")
+        with without_our_frames:
+            self.asynchronous.set_max_concurrent_tasks(n)
+
+    def as_completed(
+        self, task_ids: Iterable[str], *, timeout: Duration | None = None
+    ) -> Generator[StoredTask, None, None]:
+        """Yield the record of each task as it ends, for a ``for`` loop. See `DurableQueue.as_completed`."""
+        with without_our_frames:
+            return each_of(completions_of(engine_of(self.asynchronous), task_ids, timeout), self._open)
+
+    def handler(
+        self, task_class: type[_Task], **options: Unpack[RegisterOptions]
+    ) -> Callable[[Callable[[_Task, TaskContext], T]], Callable[[_Task, TaskContext], T]]:
+        """See `DurableQueue.handler`."""
+        return handler_decorator(self.register, task_class, options)
+
+    @overload
+    def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[QueueEvent]: ...
+    @overload
+    def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> BlockingSubscription[_Event]: ...
+    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> BlockingSubscription[Any]:
+        """Subscribe to the queue's events from now on. The arguments are those of `DurableQueue.subscribe`.
+
+        Returns:
+            A `BlockingSubscription`, which is a context manager and an iterator of events.
+        """
+        queue = self.asynchronous
+        events = self._call_or_fall_back(lambda: queue.subscribe(*event_types, buffer=buffer))
+        return BlockingSubscription(events, self._clock, self._open, self._call_sync)
+
+    add_concurrency_limit = _blocking_form(DurableQueue.add_concurrency_limit)
+    add_gate = _blocking_form(DurableQueue.add_gate)
+    add_rate_limit = _blocking_form(DurableQueue.add_rate_limit)
+    cancel = _blocking_form(DurableQueue.cancel)
+    cancel_group = _blocking_form(DurableQueue.cancel_group)
+    complete_hand_off = _blocking_form(DurableQueue.complete_hand_off)
+    consumer = _blocking_form(DurableQueue.consumer)
+    counts = _blocking_form(DurableQueue.counts)
+    groups = _blocking_form(DurableQueue.groups)
+    dead_letters = _blocking_form(DurableQueue.dead_letters)
+    delete = _blocking_form(DurableQueue.delete)
+    dependents = _blocking_form(DurableQueue.dependents)
+    drain = _waiting_form(DurableQueue.drain)
+    enqueue_chain = _enqueueing_form(DurableQueue.enqueue_chain)
+    enqueue_graph = _enqueueing_form(DurableQueue.enqueue_graph)
+    explain = _blocking_form(DurableQueue.explain)
+    explain_group = _blocking_form(DurableQueue.explain_group)
+    fail_hand_off = _blocking_form(DurableQueue.fail_hand_off)
+    find_tasks = _blocking_form(DurableQueue.find_tasks)
+    get_task = _blocking_form(DurableQueue.get_task)
+    get_tasks = _blocking_form(DurableQueue.get_tasks)
+    hand_offs = _blocking_form(DurableQueue.hand_offs)
+    health = _blocking_form(DurableQueue.health)
+    hold = _blocking_form(DurableQueue.hold)
+    pause = _blocking_form(DurableQueue.pause)
+    preview = _blocking_form(DurableQueue.preview)
+    purge = _blocking_form(DurableQueue.purge)
+    reencrypt = _blocking_form(DurableQueue.reencrypt)
+    register = _blocking_form(DurableQueue.register)
+    release = _blocking_form(DurableQueue.release)
+    replay = _blocking_form(DurableQueue.replay)
+    report_progress = _blocking_form(DurableQueue.report_progress)
+    reschedule = _blocking_form(DurableQueue.reschedule)
+    resume = _blocking_form(DurableQueue.resume)
+    retry = _blocking_form(DurableQueue.retry)
+    retry_group = _blocking_form(DurableQueue.retry_group)
+    schedule = _blocking_form(DurableQueue.schedule)
+    schedules = _blocking_form(DurableQueue.schedules)
+    unschedule = _blocking_form(DurableQueue.unschedule)
+    wait = _waiting_form(DurableQueue.wait, MIN_READ_SECONDS)
+    wait_all = _waiting_form(DurableQueue.wait_all, MIN_READ_SECONDS)
+    wait_group = _waiting_form(DurableQueue.wait_group, MIN_READ_SECONDS)
+
+    if TYPE_CHECKING:
+        # A ParamSpec keeps only one signature of a method with several.
+        @overload
+        def enqueue(self, task: Call[T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[T]: ...
+        @overload
+        def enqueue(self, task: Task, **options: Unpack[QueueEnqueueOptions]) -> str: ...
+        def enqueue(self, task: Any, **options: Any) -> Any:
+            """See `DurableQueue.enqueue`."""
+
+        @overload
+        def enqueue_all(
+            self, tasks: Iterable[Call[T]], **options: Unpack[SharedOptions]
+        ) -> list[TaskId[T]]: ...
+        @overload
+        def enqueue_all(
+            self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]
+        ) -> list[str]: ...
+        def enqueue_all(self, tasks: Any, **options: Any) -> Any:
+            """See `DurableQueue.enqueue_all`."""
+
+        @overload
+        def result(self, task_id: str, *, as_type: type[T], timeout: Duration | None = None) -> T: ...
+        @overload
+        def result(self, task_id: TaskId[T], *, timeout: Duration | None = None) -> T: ...
+        @overload
+        def result(self, task_id: str, *, as_type: Any = None, timeout: Duration | None = None) -> Any: ...
+        def result(self, task_id: str, **options: Any) -> Any:
+            """See `DurableQueue.result`."""
+
+    else:
+        enqueue = _enqueueing_form(DurableQueue.enqueue)
+        enqueue_all = _enqueueing_form(DurableQueue.enqueue_all)
+        result = _waiting_form(DurableQueue.result, MIN_READ_SECONDS)
+
+    def __enter__(self) -> Self:
+        self._variables = contextvars.copy_context()
+        self.start()
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        # A forked child that leaves the block has nothing to close.
+        if self._thread is not None and self._thread.process.in_forked_child:
+            return
+        if any(isinstance(one, KeyboardInterrupt) for one in exc_info):
+            engine = engine_of(self.asynchronous)
+            # First, because the signal may be making handlers fail right now (S7.10).
+            engine.lifecycle.notice_stop()
+            with suppress(QueueClosedError):
+                self._call_sync(partial(warn_if_wait_lasts, engine.slots))
+        self.close(grace=self._stop_grace)
+
+    @property
+    def _asks_consumer(self) -> bool:
+        return (
+            self.run_state in (RunState.IDLE, RunState.STANDBY) and self._storage.consumer_mailbox is not None
+        )
+
+    @property
+    def _lock(self) -> RLock:
+        """The lock that guards `_thread`.
+
+        Reentrant, because a signal handler may use the queue. One for each process, because a fork may copy it locked.
+        """
+        return self._locks.get(Process.current) or self._locks.setdefault(Process.current, RLock())
+
+    def _open(self) -> LoopThread:
+        """Return the loop's thread; the first call starts it and opens the storage (S13.2)."""
+        with self._lock:
+            if self._is_closed:
+                raise QueueClosedError("the queue is closed; make a new BlockingQueue")
+            thread = self._thread
+            self._is_shared = thread is not None
+            if thread is None:
+                thread = LoopThread(self._storage, self._inline_calls())
+                unclosed[thread] = self.asynchronous
+                # Set before it is opened: if this caller is interrupted, the next one continues with the same thread.
+                self._thread = thread
+                self._finalizer = weakref.finalize(self, end_if_idle, thread)
+                self._finalizer.atexit = False
+            if not thread.is_open:
+                try:
+                    thread.open()
+                except Exception:
+                    self._forget_if_ended(thread)
+                    raise
+            return thread
+
+    def _inline_calls(self) -> InlineCalls | None:
+        if not isinstance(self._clock, SystemQueueClock):
+            # A blocked caller can only watch a deadline in real time.
+            return None
+        return InlineCalls(self._clock, engine_of(self.asynchronous).lifecycle.can_block)
+
+    def _undo_open(self, thread: LoopThread) -> None:
+        """End the thread after a failed start, unless another call has used it."""
+        if self._is_shared:
+            return
+        # Unbinds the queue from this loop. Not under the lock, which a running handler may need.
+        thread.call(self.asynchronous.stop)
+        with self._lock:
+            if not self._is_shared:
+                try:
+                    thread.end()
+                finally:
+                    self._forget_if_ended(thread)
+
+    def _forget_if_ended(self, thread: LoopThread) -> None:
+        if thread.has_ended:
+            self._thread = None
+            unclosed.pop(thread, None)
+            if self._finalizer is not None:
+                # It would keep the thread of each failed opening, and an outage brings many.
+                self._finalizer.detach()
+
+    def _call_or_fall_back(self, function: Callable[[], T]) -> T:
+        """Call a function that any thread may repeat, without waiting for a stalled loop: a GUI polls these."""
+        return self._call_sync(function, Fallback(function))
+
+    def _call_sync(self, function: Callable[[], T], fallback: Fallback | None = None) -> T:
+        """Call a plain function in the loop, or directly if no loop has been started."""
+        if self._thread is not None and self._thread.is_current:
+            return function()
+        with self._lock:
+            if self._thread is None and not self._is_closed:
+                return function()
+        return cast(T, self._open().call(function, is_async=False, fallback=fallback))
+
+
+# After all imports, so that it runs before the exit handlers of the modules that a closing queue needs.
+atexit.register(close_unclosed)
+
+
+set_module("durable_queue", BlockingSubscription)

@@ -1,0 +1,51 @@
+"""Ends the blocking queues that a program has not closed."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from functools import partial
+from typing import Protocol
+
+from durable_queue.blocking._loop_thread import LoopThread
+from durable_queue.clock import SystemQueueClock
+from durable_queue.health import RunState
+
+EXIT_SECONDS = 5.0
+"""How long an exiting program waits, in total, for the queues that it has not closed."""
+
+
+class Closable(Protocol):
+    """The part of `DurableQueue` that is needed here."""
+
+    @property
+    def run_state(self) -> RunState:
+        """The run state of the queue."""
+
+    async def close(self, *, grace: timedelta) -> None:
+        """Stop for good."""
+
+
+unclosed: dict[LoopThread, Closable] = {}
+"""The queues to close when the program exits."""
+
+
+def end_if_idle(thread: LoopThread) -> None:
+    """End the thread of a garbage-collected queue. A started queue keeps running, as a started thread does."""
+    queue = unclosed.get(thread)
+    if queue is not None and not thread.process.in_forked_child and queue.run_state is RunState.IDLE:
+        unclosed.pop(thread, None)
+        thread.request_end()
+
+
+def close_unclosed() -> None:
+    """Close all queues without grace, so that running tasks are requeued and use up no attempt (S13.6)."""
+    queues = {
+        thread: queue for thread, queue in unclosed.copy().items() if not thread.process.in_forked_child
+    }
+    for thread, queue in queues.items():
+        thread.request_end(first=partial(queue.close, grace=timedelta(0)))
+    # A handler may block its loop, so the time limit is kept in this thread.
+    clock = SystemQueueClock()
+    deadline = clock.monotonic() + EXIT_SECONDS
+    for thread in queues:
+        thread.join(max(0.0, deadline - clock.monotonic()))

@@ -1,0 +1,68 @@
+"""`run`: the one call that makes task functions a script which can be run again."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable
+from types import ModuleType
+from typing import Any, TypeVar
+
+import durable_queue
+from durable_queue.calls import Call
+
+__all__ = ["run"]
+
+T = TypeVar("T")
+
+
+def run(
+    call: Call[T],
+    storage: str | os.PathLike[str] | durable_queue.QueueStorage,
+    *,
+    tasks: Iterable[object] | ModuleType | None = None,
+    fresh: bool = False,
+    progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
+    **options: Any,
+) -> T:
+    """Run a call and all the tasks that it makes, and return the call's result.
+
+    After a failure, Ctrl+C or a crash, run the script again to resume the run. `run` then retries the tasks that have
+    failed, and does not repeat those that have completed. If you have edited code that is not called again, `run` says
+    so on stderr. A storage holds one run, which is identified by its function, its arguments and the working directory.
+
+    To begin anew is to forget the stored tasks and call the function again. Only the results of functions with
+    `cache` or `cache_by` are kept. Once a run has returned its result, the next run begins anew. An unfinished run also
+    begins anew if both of these are true:
+
+    * Beginning anew would repeat no uncached work.
+    * The run has cached calls, or the function of `call` has changed.
+
+    In that case a call without `cache` that had started keeps its idempotency key.
+
+    Args:
+        call: what ``function.bind(...)`` has returned.
+        storage: the path of a SQLite file, a ``postgresql://`` address, or a storage that is not open. `run` closes the
+            storage at the end.
+        tasks: all task functions, or a module that has them. By default they are those in the module of the call's
+            function.
+        fresh: whether to begin anew even if the last run is unfinished. The cache is kept.
+        progress: by default a bar is drawn on a terminal and in a notebook. True always draws it, and False never does.
+            If you pass a function, no bar is drawn. The function gets the number of tasks in each status whenever a
+            number has changed, and is called in the thread that called `run`.
+        options: the options of `DurableQueue`, such as `max_concurrent_tasks` and `max_tasks_per_process`, except
+            `retention` and `standby`.
+
+    Raises:
+        TaskFailedError: the call has failed, or a task that it has spawned. All other work is done first.
+        QueueStateError: the storage has an unfinished run of another call, or the tasks of an application. Or the run
+            waits for something that cannot happen, or needs outputs that were deleted.
+        StorageError: the storage was deleted during the run.
+        QueueInUseError: another process is using the storage.
+        KeyboardInterrupt: Ctrl+C was pressed. The running tasks end first.
+    """
+    # Loaded here, so that a tool which only prints its help does not pay for the queue.
+    from durable_queue._util.frames import without_our_frames  # noqa: PLC0415
+    from durable_queue.script._session import run_to_end  # noqa: PLC0415
+
+    with without_our_frames:
+        return run_to_end(call, storage, tasks=tasks, fresh=fresh, progress=progress, options=options)

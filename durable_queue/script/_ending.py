@@ -1,0 +1,94 @@
+"""Says what has failed once a run has come to rest, and raises the error of a run that has no result."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from durable_queue._operator.display import describe_count, label
+from durable_queue.blocking import BlockingQueue
+from durable_queue.errors import QueueStateError, TaskFailedError
+from durable_queue.script._failures import FailureList
+from durable_queue.script._messages import Messages, advice, is_on_terminal, next_run_repeats, say
+from durable_queue.script._stored_run import StoredRun
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+
+
+def explanation_of(task: StoredTask, queue: BlockingQueue) -> str:
+    """Return in words why a task does not run."""
+    from durable_queue._operator.explained import describe_explanation  # noqa: PLC0415 - most runs explain nothing
+    from durable_queue._sentences import Style  # noqa: PLC0415
+
+    return describe_explanation(queue.explain(task.id), {}, Style(names={task.id: label(task)}))
+
+
+class Ending:
+    """The end of a run in which not every task has completed.
+
+    Attributes:
+        not_taken_up: the sentences about the changes that the run has ignored.
+    """
+
+    def __init__(
+        self, run: StoredRun, queue: BlockingQueue, messages: Messages, not_taken_up: Sequence[str]
+    ) -> None:
+        self.run = run
+        self.queue = queue
+        self.messages = messages
+        self.not_taken_up = not_taken_up
+
+    def report(self) -> None:
+        """List the failures, and raise unless the root and all spawned tasks have completed."""
+        run = self.run
+        # Only the user sees a terminal. An exception and a pipe may travel into logs and reports.
+        with_data = is_on_terminal() and not self.messages.is_confidential
+        if tolerated := run.tolerated_failures():
+            heading = f"The run has gone on without {describe_count(len(tolerated), 'task')}:"
+            listing = FailureList(heading, tolerated, run, self.messages)
+            say("\n".join([listing.text(with_data=with_data), *listing.hints()]))
+        unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
+        if not unfinished:
+            if repeated := self._uncached_successes_beside(tolerated):
+                say(next_run_repeats(repeated))
+            return
+        failures = run.fatal_failures()
+        unsafe = list(filter(run.needs_manual_retry, failures))
+        active = next((task for task in unfinished if task.status in ACTIVE_STATUSES), None)
+        error = (
+            self._stuck(active) if active else self._failed(unfinished[0], needs_manual_retry=bool(unsafe))
+        )
+        if failures:
+            count = f"{len(failures):,} of {describe_count(len(run.tasks), 'task')} failed"
+            listing = FailureList(f"{count}:", failures, run, self.messages)
+            if with_data:
+                say(listing.text(with_data=True))
+                error.add_note(f"{count}; run has listed the failures on the terminal, above this error.")
+            else:
+                error.add_note(listing.text(with_data=False))
+            for hint in listing.hints():
+                error.add_note(hint)
+        if unsafe:
+            error.add_note(self.messages.manual_retry(unsafe))
+        raise error
+
+    def _uncached_successes_beside(self, failures: Sequence[StoredTask]) -> list[StoredTask]:
+        """Return the completed calls of the uncached functions that have these failures, except for parents."""
+        functions = {task.type for task in failures if not self.run.is_cached(task)}
+        return [task for task in self.run.completed() if task.type in functions and task.children is None]
+
+    def _stuck(self, top: StoredTask) -> Exception:
+        error = self.messages.stuck(explanation_of(top, self.queue))
+        for name, refusal in self.messages.registry.refusals.items():
+            error.add_note(f"{name} could not be registered: {refusal}")
+        for line in self.not_taken_up:
+            error.add_note(line)
+        return error
+
+    def _failed(self, top: StoredTask, *, needs_manual_retry: bool) -> Exception:
+        try:
+            self.queue.result(top.id, timeout=0)
+        except TaskFailedError as error:
+            # An ignored fix comes first, because the user believes that the cause is gone.
+            sentences = [*self.not_taken_up, advice(needs_manual_retry=needs_manual_retry)]
+            error._advice = " ".join(sentences)  # noqa: SLF001 - a script has no queue whose `retry` it could call
+            return error
+        return QueueStateError(f"task {top.id!r} was retried while the run was ending; run the script again")

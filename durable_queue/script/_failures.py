@@ -1,0 +1,111 @@
+"""The lists of failed tasks: by function and error class, with a count and a few examples of each."""
+
+from __future__ import annotations
+
+import reprlib
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
+from pathlib import PurePath
+
+from durable_queue._operator.display import describe_count, label, short_id, visible
+from durable_queue.script._messages import Messages
+from durable_queue.script._stored_run import StoredRun
+from durable_queue.tasks import StoredTask, TaskStatus, kind_of
+
+MOST_GROUPS = 10
+MOST_EXAMPLES = 5
+
+_WIDTH_OF_ARGUMENT = 60
+_WIDTH_OF_ERROR = 200
+
+_ABOUT_EVENT_LOOPS = (
+    "Each call of run has its own event loop, and an asyncio object such as a semaphore or a client works in only one "
+    "loop. Make a new object before each call of run, or put all the work under one root."
+)
+_OF_ANOTHER_LOOP = (
+    "Event loop is closed",
+    "is bound to a different event loop",
+    "attached to a different loop",
+)
+"""asyncio has no class for these errors, so only their texts tell them from any other RuntimeError."""
+
+
+class FailureList:
+    """Some failed tasks of a run.
+
+    Attributes:
+        heading: the first line.
+        tasks: oldest first; at least one.
+    """
+
+    def __init__(self, heading: str, tasks: Sequence[StoredTask], run: StoredRun, messages: Messages) -> None:
+        self.heading = heading
+        self.tasks = tasks
+        self.run = run
+        self.messages = messages
+
+    def text(self, *, with_data: bool) -> str:
+        """Return the list.
+
+        Args:
+            with_data: whether to show all arguments and the texts of errors, which may hold secrets.
+        """
+        groups = defaultdict(list)
+        for task in self.tasks:
+            groups[task.type, _how(task)].append(task)
+        lines = [self.heading]
+        describe = partial(with_arguments, messages=self.messages) if with_data else self.messages.call
+        for (function, how), tasks in list(groups.items())[:MOST_GROUPS]:
+            lines.append(visible(f"  {describe_count(len(tasks), 'call')} of {function} {how}:"))
+            for task in tasks[:MOST_EXAMPLES]:
+                call = describe(task, self.run)
+                lines.append(f"    {call}, task {short_id(task.id)}{_first_line(task) if with_data else ''}")
+            if tasks[MOST_EXAMPLES:]:
+                lines.append(f"    and {len(tasks) - MOST_EXAMPLES:,} more")
+        if others := sum(map(len, list(groups.values())[MOST_GROUPS:])):
+            lines.append(f"  and {describe_count(others, 'other call')}")
+        command = f"durable-queue show --payload {self.messages.file} {short_id(self.tasks[0].id)}"
+        return "\n".join([*lines, f"To see the arguments and the traceback of one: {command}"])
+
+    def hints(self) -> list[str]:
+        """Return the sentences that explain these failures where their own errors would not."""
+        texts = (f"{one.error} {one.stack_trace}" for task in self.tasks if (one := task.last_failure))
+        is_about_loop = any(words in text for text in texts for words in _OF_ANOTHER_LOOP)
+        return [_ABOUT_EVENT_LOOPS] if is_about_loop else []
+
+
+def with_arguments(task: StoredTask, run: StoredRun, messages: Messages) -> str:
+    """Return a task as a call with all its arguments, shortened. They may hold secrets."""
+    if (arguments := run.arguments_of(task)) is None:
+        return messages.call(task, run)
+    shown = ", ".join(f"{name}={_shortened(value)}" for name, value in arguments.items())
+    return (f"{label(task)}: " if task.name else "") + visible(f"{task.type}({shown})")
+
+
+def _how(task: StoredTask) -> str:
+    failure = task.last_failure
+    is_cancelled = task.status is TaskStatus.CANCELLED and kind_of(failure) != "expired"
+    return "cancelled" if failure is None or is_cancelled else f"with {failure.error_type}"
+
+
+def _first_line(task: StoredTask) -> str:
+    line = task.last_failure.error.strip().partition("\n")[0] if task.last_failure else ""
+    return line and f": {visible(_cut(line, _WIDTH_OF_ERROR))}"
+
+
+def _cut(text: str, width: int) -> str:
+    return text if len(text) <= width else f"{text[: width - 3]}..."
+
+
+def _shortened(value: object) -> str:
+    """Return a short form of any value. That of a path is whole, because its end tells it from the others."""
+    if isinstance(value, PurePath):
+        return str(value)
+    shortener = reprlib.Repr()
+    shortener.maxstring = shortener.maxother = _WIDTH_OF_ARGUMENT
+    # A row of a table is known by its first columns, and `reprlib` would sort them.
+    if isinstance(value, dict):
+        first = (f"{shortener.repr(key)}: {shortener.repr(one)}" for key, one in list(value.items())[:10])
+        return _cut(f"{{{', '.join(first)}{', ...' if len(value) > 10 else ''}}}", 2 * _WIDTH_OF_ARGUMENT)
+    return _cut(shortener.repr(value), 2 * _WIDTH_OF_ARGUMENT)

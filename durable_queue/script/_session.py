@@ -1,0 +1,349 @@
+"""One call of `run`: it prepares the storage while the queue is paused, lets the queue work, and concludes.
+
+Each change of the storage is one write: deleting the last run, enqueueing the root, retrying, and marking the run as
+returned. A crash between two of them therefore leaves a whole run or none.
+"""
+
+# ruff: noqa: PLC0415 - most runs begin anew, and need not load what resumes one
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
+from durable_queue._operator.display import visible
+from durable_queue._util.checks import check_kind
+from durable_queue.calls import Call, Output, declaration_of
+from durable_queue.errors import (
+    QueueClosedError,
+    QueueInUseError,
+    QueueStateError,
+    StorageError,
+    TaskFailedError,
+)
+from durable_queue.script import _marks as marks
+from durable_queue.script import _messages as messages
+from durable_queue.script._edits.program import Program
+from durable_queue.script._edits.recording import Recorder
+from durable_queue.script._ending import Ending, explanation_of
+from durable_queue.script._functions import register_functions
+from durable_queue.script._internals import Internals, ScriptQueue
+from durable_queue.script._messages import Messages, say
+from durable_queue.script._progress import Progress, Tick, showing
+from durable_queue.script._record import Record
+from durable_queue.script._storages import storage_for
+from durable_queue.script._stored_run import StoredRun, has_finished
+from durable_queue.script._waiting import Waiting
+from durable_queue.tasks import StoredTask, TaskStatus
+
+if TYPE_CHECKING:
+    from durable_queue.script._resuming import GoingOn
+
+T = TypeVar("T")
+
+_REFUSED_OPTIONS = {
+    "retention": "it deletes the tasks of the last run itself",
+    "standby": "a storage holds one run at a time",
+}
+
+_FIRST_TASKS = 20
+"""How many tasks are looked at before the queue is started, which would recover the tasks of an application."""
+
+_PAGE = 100
+"""How many tasks of the last run are in memory at once."""
+
+
+def run_to_end(
+    call: Call[T],
+    storage: object,
+    *,
+    tasks: Iterable[object] | ModuleType | None,
+    fresh: bool,
+    progress: Progress,
+    options: Mapping[str, Any],
+) -> T:
+    """Do what `run` promises."""
+    _check_arguments(call, fresh, progress, options)
+    opened, file = storage_for(storage)
+    queue = ScriptQueue(opened, tasks=() if tasks is None else tasks, **options)
+    session = Session(queue, file, options)
+    try:
+        return cast(T, session.run(call, finds_functions=tasks is None, fresh=fresh, progress=progress))
+    except QueueClosedError as error:
+        # A task that calls `sys.exit` ends the script, as the plain function would.
+        if isinstance(error.__cause__, SystemExit | KeyboardInterrupt):
+            raise error.__cause__ from None
+        raise
+    except KeyboardInterrupt as interrupt:
+        # The running tasks have ended by now, unless this is the second Ctrl+C.
+        queue.close(grace=0)
+        # Where this thread was waiting says nothing about the script.
+        raise interrupt.with_traceback(None) from None
+    finally:
+        queue.close(grace=options.get("stop_grace"))
+
+
+def _check_arguments(call: object, fresh: object, progress: object, options: Mapping[str, Any]) -> None:
+    if isinstance(call, Output):
+        raise TypeError(
+            "run takes a call, not an output; write run(function.bind(...), ...), with .bind and without .output"
+        )
+    if not isinstance(call, Call):
+        name = getattr(call, "__name__", "function")
+        advice = "" if declaration_of(call) else ", with @task above the function"
+        raise TypeError(
+            f"run takes a call, not {type(call).__name__}; write run({name}.bind(...), ...){advice}"
+        )
+    if call.enqueue_options.get("key") is not None:
+        raise TypeError("a run is known by its function and arguments; leave out the key")
+    check_kind(fresh, bool, "fresh", "a bool")
+    if not (progress is None or isinstance(progress, bool) or callable(progress)):
+        raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
+    for name, reason in _REFUSED_OPTIONS.items():
+        if options.get(name) is not None and options[name] is not False:
+            raise TypeError(f"run takes no {name}, because {reason}")
+
+
+class Session:
+    """One call of `run`.
+
+    Args:
+        queue: made for it, and not started.
+        file: what stands for the storage in a command.
+        options: those that the queue was made with.
+    """
+
+    def __init__(self, queue: ScriptQueue, file: str, options: Mapping[str, Any]) -> None:
+        self._internals = Internals(queue)
+        self._registry, self._clock = self._internals.registry, self._internals.clock
+        self._registry.leave_to_others(marks.why_foreign)
+        self._internals.write_cache_lines_with(lambda line: say(visible(line)))
+        self._internals.log_only_first_failures()
+        self._queue = queue
+        self._stop_grace = options.get("stop_grace")
+        self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
+        self._waiting = Waiting(queue, self._internals, self._messages, options.get("gates") or {})
+        self._has_explained_wait = False
+
+    def run(self, call: Call[Any], *, finds_functions: bool, fresh: bool, progress: Progress) -> Any:
+        """Return the result of a call."""
+        queue = self._queue
+        if finds_functions:
+            register_functions(queue, self._registry, call)
+        # First, so that a call which cannot be stored leaves the last run as it is.
+        identity = marks.identity_of(call, self._registry, self._clock)
+        self._check_before_start()
+        self._start()
+        program = Program(self._registry)
+        root_type = self._registry.of(call)
+        if program.reads_key(root_type.name) and call.enqueue_options.get("idempotency_key") is None:
+            root_type.notices.warn(messages.ROOT_KEY_IS_CONSTANT)
+        has_returned = self._has_last_run_returned()
+        record = program.new_record()
+        if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
+            if going_on := self._going_on(last, identity, program):
+                return self._go_on(going_on, program, call, progress)
+            from durable_queue.script._carrying import carried_from
+
+            if (carried := carried_from(last, identity, self._messages)) is None:
+                _tell_of_lost_keys(last, program)
+            elif carried.keys or carried.forgotten:
+                record.carried = carried
+            # Its tasks may take much memory.
+            del last
+        self._forget_last_run(identity, record, has_returned=has_returned)
+        root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
+        self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
+        return self._finish(root_id, record, program, progress)
+
+    def _add_to_writes(self, recorder: Recorder, record: Record, tasks: Collection[StoredTask]) -> None:
+        """Have each write keep the record up to date, and give out the idempotency keys that the record has."""
+        if not (record.carried and record.carried.keys):
+            self._internals.call_before_writes(recorder.before_write)
+            return
+        from durable_queue.script._keys import Keys
+
+        keys = Keys(record.carried.keys, tasks)
+
+        async def add(tx: Transaction) -> None:
+            await keys.before_write(tx)
+            await recorder.before_write(tx)
+
+        self._internals.call_before_writes(add)
+
+    def _check_before_start(self) -> None:
+        first = [
+            *self._queue.get_tasks(limit=_FIRST_TASKS),
+            *self._queue.get_tasks(status=TaskStatus.RUNNING),
+        ]
+        # A task that does not decrypt is left to `start`, whose error names the missing key.
+        self._refuse_foreign(task for task in first if not task.is_encrypted)
+
+    def _start(self) -> None:
+        try:
+            self._queue.start(paused=True)
+        except QueueInUseError:
+            # The storage's own error advises a standby, which `run` refuses.
+            raise self._messages.in_use(self._queue.consumer()) from None
+
+    def _has_last_run_returned(self) -> bool:
+        # The root is the oldest task.
+        oldest = StoredRun(self._queue.get_tasks(limit=1), self._registry)
+        return oldest.root is not None and oldest.unfinished_root is None
+
+    def _last_run(self, identity: marks.Identity) -> StoredRun:
+        """Return the stored tasks; raise if they are not of a run, or if this call's run has lost its root."""
+        last = StoredRun(self._queue.get_tasks(), self._registry)
+        self._refuse_foreign(last.tasks.values())
+        if orphan := last.orphan_of(identity):
+            raise self._messages.outputs_are_deleted(orphan)
+        return last
+
+    def _going_on(self, last: StoredRun, identity: marks.Identity, program: Program) -> GoingOn | None:
+        """Return how the call goes on with the last run; None if it begins anew."""
+        if (root := last.unfinished_root) is None:
+            return None
+        from durable_queue.script._resuming import Resuming
+
+        return Resuming(last, root, program, self._messages, self._internals).decide(identity)
+
+    def _forget_last_run(self, identity: marks.Identity, record: Record, *, has_returned: bool) -> None:
+        """Delete the stored tasks. What the record of the new run has taken over from them stays stored."""
+        ids = self._ids_of_last_run(has_returned=has_returned)
+        if record.carried:
+            from durable_queue.script._carrying import move_into_root, replace_by_placeholder
+
+            self._internals.write(partial(replace_by_placeholder, ids=ids, identity=identity, record=record))
+            self._internals.call_before_writes(partial(move_into_root, record=record))
+        elif ids:
+            self._internals.forget(ids)
+
+    def _ids_of_last_run(self, *, has_returned: bool) -> Collection[str]:
+        """Return the ids of all tasks; raise if one of them is not of a run."""
+        completed = self._internals.ids_if_all_completed() if has_returned else ()
+        ids, unchecked, after = list[str](), set(completed), None
+        while page := self._queue.get_tasks(limit=_PAGE, after=after):
+            self._refuse_foreign(page)
+            ids += (task.id for task in page)
+            after = page[-1]
+            # A run starts no other program's task, so one that has returned has taken only the outputs of its own.
+            # Most tasks of a wide run therefore need not be read.
+            unchecked.difference_update(id_ for task in page for id_ in (task.id, *task.output_ids))
+            if completed and not unchecked:
+                return completed
+        return ids
+
+    def _refuse_foreign(self, tasks: Iterable[StoredTask]) -> None:
+        for task in tasks:
+            if marks.mark_of(task) is None:
+                raise self._messages.foreign_storage(task)
+
+    def _go_on(self, going_on: GoingOn, program: Program, call: Call[Any], progress: Progress) -> Any:
+        from durable_queue._core.reopening import reopen_together
+
+        last, root, not_taken_up = going_on.run, going_on.root, going_on.not_taken_up
+        to_retry = [task.id for task in last.to_retry()]
+        policies = program.new_policies(last.uncompleted(), going_on.record)
+        finished = {task.id for task in last.tasks.values() if has_finished(task)}
+        recorder = Recorder(going_on.record, program, call, root.id, finished)
+
+        async def reopen(tx: Transaction) -> None:
+            for task in (await tx.get_many(policies)).values():
+                tx.put(changed(task, retry_policy=policies[task.id]))
+            await reopen_together(tx, to_retry)
+            await recorder.before_write(tx)
+
+        self._internals.write(reopen)
+        self._add_to_writes(recorder, going_on.record, last.tasks.values())
+        completed = last.completed()
+        for line in (*not_taken_up, messages.continuing(root, last)):
+            say(line)
+        try:
+            hits = sum(task.skipped for task in completed)
+            return self._finish(
+                root.id, going_on.record, program, progress, hits=hits, not_taken_up=not_taken_up
+            )
+        except (QueueStateError, TaskFailedError) as error:
+            note = messages.has_kept(
+                plan=bool(last.parents) or last.has_spawned,
+                results=bool(completed),
+                would_repeat=not all(map(last.is_cached, completed)),
+            )
+            if note and not not_taken_up:
+                error.add_note(note)
+            raise
+
+    def _finish(
+        self,
+        root_id: str,
+        record: Record,
+        program: Program,
+        progress: Progress,
+        *,
+        hits: int = 0,
+        not_taken_up: Sequence[str] = (),
+    ) -> Any:
+        root = self._queue.get_task(root_id)
+        try:
+            with showing(progress, self._queue, visible(root.type if root else ""), hits) as tick:
+                self._work(tick)
+        except KeyboardInterrupt:
+            # A storage that fails may lack the last results.
+            if not self._internals.is_storage_failing:
+                say(messages.stopped(self._internals.cut_short()))
+            raise
+        counts = self._queue.counts()
+        if counts[TaskStatus.COMPLETED] < sum(counts.values()) or record.carried:
+            self._report(record, program, not_taken_up)
+        result = self._queue.result(root_id)
+        self._internals.call_before_writes(None)
+        self._internals.write(partial(marks.mark_returned, root_id=root_id))
+        return result
+
+    def _report(self, record: Record, program: Program, not_taken_up: Sequence[str]) -> None:
+        """Say what has been dropped and what has failed; raise if the run has no result."""
+        run = StoredRun(filter(marks.mark_of, self._queue.get_tasks()), self._registry)
+        if record.carried and run.has_made_all_calls:
+            from durable_queue.script._dropped import lines_about
+
+            for line in lines_about(run, record.carried.forgotten, self._messages):
+                say(line)
+        Ending(run, self._queue, self._messages, not_taken_up).report()
+        _tell_of_lost_keys(run, program)
+
+    def _work(self, tick: Tick) -> None:
+        try:
+            tick()
+            self._waiting.until_idle(tick, self._explain_wait)
+        except KeyboardInterrupt:
+            # Before any other call: the failures that the signal causes must not count against their tasks.
+            self._internals.notice_ctrl_c()
+            self._internals.stop(self._stop_grace, lambda running: say(messages.interrupted(running)))
+            with suppress(StorageError):
+                tick()
+            raise
+        except Exception:
+            # Closing the queue would wait for ever for writes that fail.
+            self._internals.stop(self._stop_grace, lambda _: None)
+            raise
+        tick()
+
+    def _explain_wait(self, task: StoredTask) -> None:
+        """Say once why nothing runs, so that a long wait does not look like a hang."""
+        if not self._has_explained_wait and task.hand_off_reference is None:
+            self._has_explained_wait = True
+            say(explanation_of(task, self._queue))
+
+
+def _tell_of_lost_keys(run: StoredRun, program: Program) -> None:
+    """Name the functions that use their idempotency keys, if some of those keys end with a run."""
+    from durable_queue.script._keys import count_open_keys
+
+    for function, count in count_open_keys(run).items():
+        if program.reads_key(function):
+            say(messages.keys_are_given_up(function, count))

@@ -1,0 +1,143 @@
+"""Waits until the tasks of a run can make no more progress."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+
+from durable_queue._util.storage_faults import fault_of
+from durable_queue.blocking import BlockingQueue
+from durable_queue.clock import FakeQueueClock
+from durable_queue.errors import StorageError
+from durable_queue.events import QueueStorageFailure
+from durable_queue.gates import ManualGate
+from durable_queue.script._internals import Internals
+from durable_queue.script._marks import mark_of
+from durable_queue.script._messages import Messages, say, waiting_for_storage
+from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
+
+TICK = 0.1
+"""The seconds between two reports of progress."""
+
+HORIZON = 10.0
+"""A task that is due more seconds ahead than this is a long wait, which the run explains on stderr."""
+
+_PAGE = 50
+
+
+class Waiting:
+    """The wait of one run.
+
+    Args:
+        queue: paused.
+        internals: those of the queue.
+        messages: make the error for a storage that is gone.
+        gates: its gates, by name.
+    """
+
+    def __init__(
+        self, queue: BlockingQueue, internals: Internals, messages: Messages, gates: Mapping[str, ManualGate]
+    ) -> None:
+        self._queue, self._internals, self._messages = queue, internals, messages
+        self._registry, self._clock = internals.registry, internals.clock
+        self._gates = gates
+        self._explained_faults: set[str] = set()
+
+    def until_idle(self, tick: Callable[[], object], on_long_wait: Callable[[StoredTask], object]) -> None:
+        """Let the queue work, and return once no task of the run is running or can still start.
+
+        Args:
+            tick: called now and then.
+            on_long_wait: called while nothing runs, with a task that the run waits for.
+
+        Raises:
+            StorageError: the storage is gone. Its other failures are waited out.
+        """
+        # It ends with the queue. Ending it here would delay the reaction to Ctrl+C.
+        failures = self._queue.subscribe(QueueStorageFailure)
+        self._queue.resume()
+        while True:
+            try:
+                tick()
+                if self._wait_a_moment(on_long_wait):
+                    return
+            except StorageError as error:
+                self._check_is_there(error)
+                if not (error.is_outage or self._internals.is_storage_failing):
+                    raise
+                self._queue.call(asyncio.sleep(TICK))
+            for event in failures.take():
+                if isinstance(event, QueueStorageFailure):
+                    self._note_failure(event)
+
+    def _note_failure(self, event: QueueStorageFailure) -> None:
+        self._check_is_there(event.error)
+        # A single failure is only in the log, because the next try usually succeeds.
+        if event.consecutive > 1 and (fault := fault_of(event.error)) not in self._explained_faults:
+            self._explained_faults.add(fault)
+            say(waiting_for_storage(event.error))
+
+    def _check_is_there(self, error: BaseException) -> None:
+        if fault_of(error) == "missing":
+            raise self._messages.storage_is_gone() from error
+
+    def _wait_a_moment(self, on_long_wait: Callable[[StoredTask], object]) -> bool:
+        """Return whether the wait is over."""
+        try:
+            left = self._internals.drain(within=HORIZON, timeout=TICK)
+        except TimeoutError:
+            return False
+        if not (left.scheduled or left.handed_off):
+            return True
+        if (awaited := self._next_to_come()) is None:
+            return self._is_drained()
+        if not self._skip_time(awaited):
+            on_long_wait(awaited)
+            self._queue.call(asyncio.sleep(TICK))
+        return False
+
+    def _is_drained(self) -> bool:
+        """Whether the queue is still idle; a task may have started or ended while the others were read."""
+        before = self._queue.counts()
+        with suppress(TimeoutError):
+            self._queue.drain(timeout=TICK)
+            return self._next_to_come() is None and self._queue.counts() == before
+        return False
+
+    def _next_to_come(self) -> StoredTask | None:
+        """Return a task of the run that time or outside work will move on."""
+        return next(
+            (task for task in self._unblocked() if mark_of(task) and self._can_still_start(task)), None
+        )
+
+    def _unblocked(self) -> Iterator[StoredTask]:
+        # Claimable tasks first: with a fake clock, their time has to pass while outside work is awaited.
+        for status in (CLAIMABLE_STATUSES, TaskStatus.RUNNING):
+            after = None
+            while page := self._queue.get_tasks(status=status, limit=_PAGE, after=after):
+                yield from page
+                after = page[-1]
+
+    def _can_still_start(self, task: StoredTask) -> bool:
+        if task.status is TaskStatus.RUNNING:
+            return True
+        found = self._registry.types.get(task.type)
+        gates = [self._gates[name] for name in found.gates] if found else []
+        # A subclass such as `PollingGate` opens by itself. A manual gate would need the caller, who is waiting here.
+        return not task.held and all(gate.is_open or type(gate) is not ManualGate for gate in gates)
+
+    def _skip_time(self, awaited: StoredTask) -> bool:
+        """Move a fake clock to its next timer, if the awaited task waits for a time; return whether it has moved."""
+        clock, queue = self._clock, self._queue.asynchronous
+        waits_for_work = awaited.status is TaskStatus.RUNNING and awaited.hand_off_deadline is None
+        if not isinstance(clock, FakeQueueClock) or waits_for_work:
+            return False
+
+        async def skip() -> bool:
+            when = clock.next_timer_at(ignoring=queue.background_timers)
+            if when is not None:
+                clock.advance(when - clock.now())
+            return when is not None
+
+        return self._queue.call(skip())
