@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable, Container
 from datetime import UTC, datetime, timedelta
 from typing import Protocol, TypeVar
 
-from durable_queue._times import EPOCH as EPOCH
-from durable_queue._times import MAX_WAIT as MAX_WAIT
-from durable_queue._times import Duration as Duration
-from durable_queue._times import as_timedelta as as_timedelta
-from durable_queue._times import check_instant as check_instant
-from durable_queue._times import check_span as check_span
-from durable_queue._times import later as later
 from durable_queue._util.loops import running_loop as running_loop
+from durable_queue._util.times import EPOCH as EPOCH
+from durable_queue._util.times import MAX_WAIT as MAX_WAIT
+from durable_queue._util.times import Duration as Duration
+from durable_queue._util.times import as_timedelta as as_timedelta
+from durable_queue._util.times import check_instant as check_instant
+from durable_queue._util.times import check_span as check_span
+from durable_queue._util.times import later as later
 
 __all__ = ["FAKE_START", "Duration", "FakeQueueClock", "QueueClock", "SystemQueueClock", "TimerHandle"]
 

@@ -9,7 +9,7 @@ from typing import Any, Unpack
 import attrs
 
 from durable_queue._engine.drafting import Node
-from durable_queue._options import EnqueueOptions, NodeOptions, known_options
+from durable_queue._options.enqueue import EnqueueOptions, NodeOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue.calls import Call
 from durable_queue.serialization import Task

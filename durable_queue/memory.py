@@ -21,14 +21,6 @@ from typing import Any, NamedTuple, Self, cast
 
 from sortedcontainers import SortedList
 
-from durable_queue._ordering import (
-    can_expire,
-    counted_by_minute,
-    is_eligible,
-    order_key,
-    ready_key,
-    ready_since,
-)
 from durable_queue._util.json_text import JsonText
 from durable_queue.changes import Change, Delete, Preconditions, Save, WriteConflictError
 from durable_queue.clock import check_instant
@@ -49,6 +41,14 @@ from durable_queue.storage import (
     Update,
     check_limit,
     fold_entries,
+)
+from durable_queue.storage._ordering import (
+    can_expire,
+    counted_by_minute,
+    is_eligible,
+    order_key,
+    ready_key,
+    ready_since,
 )
 from durable_queue.tasks import (
     ACTIVE_STATUSES,

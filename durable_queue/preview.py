@@ -6,7 +6,6 @@ from collections.abc import Awaitable, Collection, Mapping
 from datetime import datetime, timedelta
 from typing import TypeVar
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core import cancelling, holding, operations
 from durable_queue._core.reopening import reopen, retry
 from durable_queue._core.rescheduling import reschedule
@@ -14,6 +13,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_id_or_group, check_name, instant_before
 from durable_queue.clock import Duration
 from durable_queue.storage import QueueStorage
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask, TaskStatus
 
 __all__ = ["Preview"]

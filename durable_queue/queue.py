@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack
 import cattrs
 
 import durable_queue
-from durable_queue._boundary import check_storage
 from durable_queue._core import scheduling
 from durable_queue._core.failures import failure_of
 from durable_queue._core.operations import purgeable
@@ -60,14 +59,14 @@ from durable_queue._engine.migration import Migrate
 from durable_queue._engine.outcome_settings import OutcomeSettings
 from durable_queue._engine.subscriptions import Subscription
 from durable_queue._engine.task_type import ErrorGates, TaskType
-from durable_queue._options import (
+from durable_queue._options.enqueue import (
     QueueEnqueueOptions,
     SharedOptions,
     checked_reschedule_options,
     label,
     wants_to_replace,
 )
-from durable_queue._register_options import FIRST_VERSION
+from durable_queue._options.register import FIRST_VERSION
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -102,6 +101,7 @@ from durable_queue.serialization import Task
 from durable_queue.serialization._codec import write_result
 from durable_queue.serialization._untyped import annotation_for
 from durable_queue.storage import QueueStorage, TaskFilter, check_limit
+from durable_queue.storage._boundary import check_storage
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:

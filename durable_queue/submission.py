@@ -14,7 +14,6 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.admission import admit
 from durable_queue._core.keys import Access
 from durable_queue._core.transaction import Transaction
@@ -33,9 +32,8 @@ from durable_queue._engine.calls.register import declared_options
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.writer import MAX_REPEATED_CONFLICTS
 from durable_queue._engine.registry import Registry
-from durable_queue._options import EnqueueOptions as EnqueueOptions
-from durable_queue._options import SharedOptions as SharedOptions
-from durable_queue._ordering import is_expired
+from durable_queue._options.enqueue import EnqueueOptions as EnqueueOptions
+from durable_queue._options.enqueue import SharedOptions as SharedOptions
 from durable_queue._util.checks import check_kind
 from durable_queue._util.loops import run_sync
 from durable_queue.calls import Call
@@ -47,6 +45,8 @@ from durable_queue.graph import TaskGraph, graph_nodes
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage
+from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.storage._ordering import is_expired
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 if TYPE_CHECKING:

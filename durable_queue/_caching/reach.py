@@ -27,8 +27,8 @@ from durable_queue._caching.code_objects import (
 )
 from durable_queue._caching.scope import Scope
 from durable_queue._caching.variables import variables_of
-from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue._util.json_text import SCALARS
+from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 
 _WRAPPERS = (
     *(MethodType, staticmethod, classmethod, property, cached_property, partial, partialmethod),

@@ -22,7 +22,7 @@ from durable_queue._caching.code_objects import (
     module_of,
     module_of_function,
 )
-from durable_queue._methods import BoundTaskMethod, TaskMethod
+from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 
 _OUR_PACKAGES = ("durable_queue", "durable_queue_sqlite")
 _FOLDERS_OF_LIBRARIES = {"site-packages", "dist-packages"}

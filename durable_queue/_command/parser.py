@@ -495,7 +495,7 @@ def _grace(text: str) -> timedelta:
 
 
 def _delay(text: str) -> timedelta:
-    from durable_queue._times import MAX_WAIT
+    from durable_queue._util.times import MAX_WAIT
 
     if (delay := _duration(text)) > MAX_WAIT:
         raise argparse.ArgumentTypeError(f"must be at most {MAX_WAIT.days} days")

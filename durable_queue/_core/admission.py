@@ -24,7 +24,6 @@ from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
-from durable_queue._ordering import dependencies_first
 from durable_queue._util.templates import renamed
 from durable_queue.errors import (
     CorruptRecordError,
@@ -34,6 +33,7 @@ from durable_queue.errors import (
     why_not_stored,
 )
 from durable_queue.events import TaskEnqueued
+from durable_queue.storage._ordering import dependencies_first
 from durable_queue.tasks import StoredTask, TaskStatus
 
 _NOT_STORED = frozenset({None})

@@ -15,9 +15,9 @@ from durable_queue._core.lines import WaitingLines
 from durable_queue._core.precedence import may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
-from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.events import TaskStarted
 from durable_queue.outcomes import Completed
+from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 MAX_SKIPPED = 500

@@ -17,9 +17,9 @@ from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import needs, reach, stopping_below, waits_for_turn, walk
-from durable_queue._ordering import is_expired, order_key
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
 from durable_queue.letters import DeadReason
+from durable_queue.storage._ordering import is_expired, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus
 
 EDGES_PER_SLICE = 1000

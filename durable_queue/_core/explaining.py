@@ -16,15 +16,15 @@ from durable_queue._core.holding import is_held
 from durable_queue._core.precedence import Ahead, may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.repairs import dropped_start_of, repair_of
+from durable_queue._core.sentences import record_fields, render, render_group, render_state
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import is_parked_parent
-from durable_queue._ordering import is_eligible, is_expired, order_key, ready_key
-from durable_queue._sentences import record_fields, render, render_group, render_state
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
 from durable_queue.health import RunState
 from durable_queue.storage import TaskFilter
+from durable_queue.storage._ordering import is_eligible, is_expired, order_key, ready_key
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskFailure, TaskStatus, kind_of
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 from durable_queue._core.holding import is_released_with_owner
 from durable_queue._core.outputs import Records
 from durable_queue._core.trees import walk
-from durable_queue._ordering import order_key
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 MAX_CHILDREN = 10_000

@@ -9,7 +9,7 @@ from durable_queue._core import transitions
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import is_stopping, walk
-from durable_queue._ordering import is_expired
+from durable_queue.storage._ordering import is_expired
 from durable_queue.tasks import StoredTask, TaskStatus
 
 

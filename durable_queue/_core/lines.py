@@ -18,7 +18,7 @@ from itertools import count
 from typing import NamedTuple, TypeVar
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._ordering import ReadyKey, ready_key
+from durable_queue.storage._ordering import ReadyKey, ready_key
 from durable_queue.tasks import StoredTask
 
 _Item = TypeVar("_Item", ReadyKey, tuple[int, int, Hashable])

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from datetime import datetime
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.dependencies import (
     evaluate_waiting,
     settle,
@@ -14,6 +13,7 @@ from durable_queue._core.outputs import needed_outputs
 from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_kind
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask, TaskStatus
 
 REOPENABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})

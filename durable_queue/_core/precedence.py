@@ -20,9 +20,9 @@ from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import walk
-from durable_queue._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.clock import EPOCH
 from durable_queue.outcomes import Interrupted
+from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 Why: TypeAlias = Literal["failed_work", "retried_dependency", "earlier_run", "last_run"]

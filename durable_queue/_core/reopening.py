@@ -27,10 +27,10 @@ from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import is_stopping, stopping_below, waits_for_turn, walk
-from durable_queue._ordering import dependencies_first, order_key
 from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.letters import DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
+from durable_queue.storage._ordering import dependencies_first, order_key
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, kind_of
 
 REPLAY_BATCH = 100

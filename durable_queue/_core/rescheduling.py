@@ -9,10 +9,10 @@ from durable_queue._core.scheduling import GROUP, add_extra_run
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
-from durable_queue._ordering import can_expire
-from durable_queue._times import utc_time
+from durable_queue._util.times import utc_time
 from durable_queue.clock import EPOCH, later
 from durable_queue.errors import TaskStateError
+from durable_queue.storage._ordering import can_expire
 from durable_queue.tasks import StoredTask, TaskStatus, has_time_from_owner
 
 

@@ -11,11 +11,9 @@ from typing import Any, NamedTuple, TypeAlias
 import attrs
 
 from durable_queue import events
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.reads import Reads
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transitions import changed, was_claimed
-from durable_queue._ordering import is_expired, order_key
 from durable_queue.capabilities import Answer, CacheEntry, ForgetSteps, SaveEntry
 from durable_queue.changes import Change, Delete, KnownDependents, Preconditions, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
@@ -23,6 +21,8 @@ from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskE
 from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import TaskFilter
+from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.storage._ordering import is_expired, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 CHECKPOINT_EVERY = 64

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from durable_queue._core.batches import Batches
 from durable_queue._core.outputs import Records
 from durable_queue._core.transaction import Transaction, checkpoint
-from durable_queue._ordering import order_key
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 

@@ -15,9 +15,9 @@ from datetime import datetime
 from typing import NamedTuple
 
 from durable_queue._core.transitions import changed
-from durable_queue._ordering import dependencies_first
 from durable_queue.clock import EPOCH
 from durable_queue.errors import TaskStateError
+from durable_queue.storage._ordering import dependencies_first
 from durable_queue.tasks import StoredTask
 
 MAX_EDGES = 1_000_000

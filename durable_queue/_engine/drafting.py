@@ -26,7 +26,7 @@ from durable_queue._engine.readings import WrappedType
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
-from durable_queue._options import fields_of, merged_options
+from durable_queue._options.enqueue import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue._util.facts import facts_text
 from durable_queue._util.placeholders import placeholders_in

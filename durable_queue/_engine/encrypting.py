@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue.errors import DecryptionError
 from durable_queue.storage import QueueStorage, StoredStep
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask, effect_key
 
 if TYPE_CHECKING:

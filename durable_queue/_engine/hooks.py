@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import Any, Protocol, TypeAlias
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._options import check_metadata
+from durable_queue._options.enqueue import check_metadata
 from durable_queue.tasks import StoredTask
 
 AnyMiddleware: TypeAlias = Callable[

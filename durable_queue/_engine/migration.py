@@ -5,7 +5,7 @@ from __future__ import annotations
 from copy import deepcopy
 from typing import Any
 
-from durable_queue._register_options import Migrate as Migrate
+from durable_queue._options.register import Migrate as Migrate
 from durable_queue._util import json_text
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import (

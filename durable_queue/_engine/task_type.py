@@ -20,8 +20,8 @@ from durable_queue._engine.arguments import Passing, taking_arguments
 from durable_queue._engine.migration import Migrate, migrated
 from durable_queue._engine.notices import Notices
 from durable_queue._engine.reported import check_reported
-from durable_queue._register_options import FIRST_VERSION, Caching
-from durable_queue._register_options import ErrorGates as ErrorGates
+from durable_queue._options.register import FIRST_VERSION, Caching
+from durable_queue._options.register import ErrorGates as ErrorGates
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     check_count,

@@ -7,8 +7,8 @@ import re
 from contextlib import suppress
 from datetime import datetime, timedelta
 
-from durable_queue._times import utc_time
 from durable_queue._util import templates
+from durable_queue._util.times import utc_time
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import SHORT_ID_LENGTH, PayloadError
 from durable_queue.health import Consumer

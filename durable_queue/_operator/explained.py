@@ -8,8 +8,8 @@ import attrs
 
 from durable_queue._compat.explanations import with_all_fields
 from durable_queue._core.family import Family
+from durable_queue._core.sentences import Style, describe_children, record_fields, render
 from durable_queue._operator.display import describe_time, visible
-from durable_queue._sentences import Style, describe_children, record_fields, render
 from durable_queue.explanations import Explanation
 from durable_queue.tasks import StoredTask
 

@@ -8,9 +8,9 @@ from collections.abc import Collection, Sequence
 from durable_queue._core.family import holders_of
 from durable_queue._operator.finding import QueueRecords
 from durable_queue._operator.states import cause_id, state_of
-from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import TaskFilter
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 NEAREST = 500

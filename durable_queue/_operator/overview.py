@@ -19,8 +19,8 @@ from durable_queue._operator.needs import unneeded_among
 from durable_queue._operator.reading import MeteredReader
 from durable_queue._operator.selection import own_error_of
 from durable_queue._operator.trees import read_tree
-from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 MAX_SHOWN = 8

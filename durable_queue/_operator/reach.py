@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core import holding
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import reach, walk
 from durable_queue.clock import SystemQueueClock
 from durable_queue.preview import Preview
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask
 
 

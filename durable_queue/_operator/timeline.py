@@ -15,8 +15,8 @@ import attrs
 from durable_queue._core.family import MAX_ANCESTORS
 from durable_queue._operator.reading import MeteredReader
 from durable_queue._operator.trees import Tree, read_tree
-from durable_queue._ordering import order_key
 from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 BUDGET = 12_000

@@ -26,7 +26,6 @@ from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
 from durable_queue._engine.notices import Notice, output_is_unused
 from durable_queue._engine.reported import check_reported
-from durable_queue._ordering import dependencies_first
 from durable_queue._util import json_text
 from durable_queue._util.error_json import error_from_json, error_to_json, text_of
 from durable_queue._util.fork import Process
@@ -39,6 +38,7 @@ from durable_queue.errors import QueueStateError
 from durable_queue.serialization import encode_result
 from durable_queue.serialization._functions import annotation_of
 from durable_queue.serialization._values import ValueCodecs
+from durable_queue.storage._ordering import dependencies_first
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
-from durable_queue._times import MAX_WAIT, Duration, as_timedelta, check_instant
+from durable_queue._util.times import MAX_WAIT, Duration, as_timedelta, check_instant
 
 ERROR_TEXT_LIMIT = 4_000
 """Characters kept of an error's text."""

@@ -20,11 +20,11 @@ from datetime import datetime, timedelta
 from enum import Enum
 from typing import Any
 
-from durable_queue._times import check_instant
 from durable_queue._util import envelope
 from durable_queue._util.checks import has_lone_surrogate
 from durable_queue._util.exports import set_module
 from durable_queue._util.tables import is_numpy_scalar, plain_scalar, way_out
+from durable_queue._util.times import check_instant
 from durable_queue.errors import CorruptRecordError, PayloadError
 
 DEPTH_LIMIT = 100

@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from durable_queue._ordering import order_key
 from durable_queue._util.envelope import key_id_of
 from durable_queue.capabilities import Request
 from durable_queue.encryption import _records as records
@@ -19,6 +18,7 @@ from durable_queue.encryption._cipher import step_place
 from durable_queue.encryption._storage import EncryptedStorage
 from durable_queue.errors import DecryptionError, EncryptionError
 from durable_queue.storage import KeysInUse, QueueStorage, StoredMarker, StoredStep, Update
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 BATCH, PAGE = 250, 25

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._options import OWN_METADATA
+from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util import json_text
 from durable_queue.events import TaskEnqueued
 from durable_queue.script import _marks as marks

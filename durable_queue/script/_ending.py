@@ -15,8 +15,8 @@ from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 def explanation_of(task: StoredTask, queue: BlockingQueue) -> str:
     """Return in words why a task does not run."""
+    from durable_queue._core.sentences import Style  # noqa: PLC0415
     from durable_queue._operator.explained import describe_explanation  # noqa: PLC0415 - most runs explain nothing
-    from durable_queue._sentences import Style  # noqa: PLC0415
 
     return describe_explanation(queue.explain(task.id), {}, Style(names={task.id: label(task)}))
 

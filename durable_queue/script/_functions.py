@@ -10,11 +10,11 @@ from typing import Any, cast
 
 from durable_queue._engine.calls.register import functions_of
 from durable_queue._engine.registry import Registry
-from durable_queue._methods import TaskMethod
 from durable_queue._util.placeholders import placeholders_in
 from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Declaration, MethodDeclaration, Output, source_of
 from durable_queue.errors import DurableQueueError
+from durable_queue.functions._methods import TaskMethod
 
 
 def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]) -> None:

@@ -22,7 +22,7 @@ from durable_queue._core.transitions import changed
 from durable_queue._engine.calls.enqueue import one_node
 from durable_queue._engine.drafting import Drafter, Drafting
 from durable_queue._engine.registry import Registry
-from durable_queue._options import OWN_METADATA
+from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util import json_text
 from durable_queue.calls import Call
 from durable_queue.clock import QueueClock

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
-from durable_queue._options import OWN_METADATA
+from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
 from durable_queue.tasks import StoredTask
 

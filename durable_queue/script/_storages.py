@@ -9,9 +9,9 @@ import shlex
 import sys
 from subprocess import list2cmdline
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue.capabilities import Capability
 from durable_queue.storage import QueueStorage
+from durable_queue.storage._boundary import StorageBoundary
 
 _NEEDED = Capability.ATOMIC | Capability.METADATA
 

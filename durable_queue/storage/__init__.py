@@ -9,7 +9,6 @@ never leaves half of it done. The queue treats any exception as a fault of the s
 The numbered clauses are in ``docs/maintainers/storage-contract.md``; `contract_tests.QueueStorageContract` checks them.
 """
 
-from durable_queue._ordering import can_be_claimed, can_expire, ready_since
 from durable_queue._util.exports import set_module
 from durable_queue.capabilities import (
     Answer,
@@ -36,6 +35,7 @@ from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
 from durable_queue.storage._keys import KeysInUse
+from durable_queue.storage._ordering import can_be_claimed, can_expire, ready_since
 from durable_queue.storage._under_way import CallsUnderWay
 from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredMarker, StoredStep, TaskFilter
 from durable_queue.tasks import Children

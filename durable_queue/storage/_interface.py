@@ -9,7 +9,6 @@ from collections.abc import Set as AbstractSet
 from datetime import datetime
 
 from durable_queue._compat.adapters import EarlierNames, declared_by, listener_in
-from durable_queue._ordering import counted, counted_by_minute, is_eligible, order_key, ready_key
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability, StorageListener
 from durable_queue.changes import Change, Delete, Save, Update
@@ -17,6 +16,7 @@ from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageErr
 from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage._keys import KeysInUse
+from durable_queue.storage._ordering import counted, counted_by_minute, is_eligible, order_key, ready_key
 from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredStep, TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 

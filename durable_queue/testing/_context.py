@@ -12,7 +12,7 @@ import cattrs
 
 from durable_queue._engine.attempts.backend import Backend, current_backend
 from durable_queue._engine.attempts.context import TaskContext
-from durable_queue._options import check_metadata
+from durable_queue._options.enqueue import check_metadata
 from durable_queue._util import json_text
 from durable_queue._util.checks import check_count, check_kind, check_name, check_option_names
 from durable_queue._util.json_text import JsonText

@@ -9,10 +9,10 @@ from graphlib import TopologicalSorter
 
 import attrs
 
-from durable_queue._ordering import order_key
 from durable_queue._util.rings import without_rings
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 from durable_queue.web._folding import FEW, fold
 

@@ -10,9 +10,9 @@ from itertools import accumulate
 
 import jinja2
 
+from durable_queue._core.sentences import describe_statuses
 from durable_queue._operator import display
 from durable_queue._operator.explained import describe_family
-from durable_queue._sentences import describe_statuses
 from durable_queue._util.storage_faults import describe_failed_write
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout

@@ -10,11 +10,11 @@ from typing import Any, TypeAlias
 from starlette.exceptions import HTTPException
 
 from durable_queue._core.family import ancestors_of, families_of, tops_of
+from durable_queue._core.sentences import Style, named_ids
 from durable_queue._operator import display
 from durable_queue._operator.advising import advise
 from durable_queue._operator.explained import describe_explanation
 from durable_queue._operator.finding import Finder, QueueRecords
-from durable_queue._sentences import Style, named_ids
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
 from durable_queue.health import ProgressReport, QueueHealth, RunState

@@ -14,7 +14,7 @@ from durable_queue import (
 )
 from durable_queue._core.admission import Draft, admit
 from durable_queue._core.transitions import PENDING
-from durable_queue._ordering import dependencies_first
+from durable_queue.storage._ordering import dependencies_first
 from tests.core.world import FAIL, NOW, RUN, World, new_transaction, record
 
 COMPLETED, FAILED, CANCELLED = TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED

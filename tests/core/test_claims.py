@@ -6,13 +6,13 @@ import attrs
 import pytest
 
 from durable_queue import RetryPolicy, TaskFailure, TaskStarted, TaskStatus
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.claims import claim_next
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, evaluate_waiting, settle
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.recovery import review
 from durable_queue.outcomes import Completed, Failed
+from durable_queue.storage._boundary import StorageBoundary
 from tests.core.world import EARLIER, NOW, RUN, World, new_transaction, record
 
 RUNNING = TaskStatus.RUNNING

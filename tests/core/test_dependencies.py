@@ -12,12 +12,12 @@ from durable_queue import (
     TaskFailure,
     TaskStatus,
 )
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core import dependencies, transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
 from durable_queue._core.transaction import Transaction
 from durable_queue.outcomes import Completed, Failed
+from durable_queue.storage._boundary import StorageBoundary
 from tests.core.world import CANCEL, NOW, POLICIES, World, expected_status, new_transaction, record, stranded
 
 NAMES = "abcd"

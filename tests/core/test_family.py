@@ -6,10 +6,10 @@ import attrs
 import pytest
 
 from durable_queue import ExplanationReason, ReasonKind, Save, TaskStatus
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.explaining import explain
 from durable_queue._core.transaction import Transaction
 from durable_queue.memory import MemoryQueueStorage
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import Children
 from tests.core.test_explaining import CLEAR, failure, sentence_of
 from tests.core.world import World, record

@@ -3,10 +3,10 @@
 import pytest
 
 from durable_queue import TaskStatus
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core import operations
 from durable_queue._core.retention import Sweep
 from durable_queue._core.transaction import Transaction
+from durable_queue.storage._boundary import StorageBoundary
 from tests.core.world import NOW, World, record
 
 

@@ -4,11 +4,11 @@ from collections import Counter
 from datetime import UTC, datetime, timedelta
 
 from durable_queue import Capability, DependencyFailurePolicy, Save, StoredTask, TaskStatus, Update
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.dependencies import DependencyState
 from durable_queue._core.transaction import Transaction
-from durable_queue._ordering import order_key
 from durable_queue.errors import CorruptRecordError
+from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.storage._ordering import order_key
 
 CANCEL, FAIL, RUN = DependencyFailurePolicy.CANCEL, DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN
 POLICIES = (CANCEL, FAIL, RUN)

@@ -18,8 +18,8 @@ from durable_queue import (
     errors,
     task,
 )
-from durable_queue._options import QueueEnqueueOptions
-from durable_queue._register_options import RegisterOptions
+from durable_queue._options.enqueue import QueueEnqueueOptions
+from durable_queue._options.register import RegisterOptions
 from tests.docs.pages import ROOT, anchors, blocks
 
 API = ROOT / "docs" / "reference" / "api"

@@ -12,7 +12,7 @@ from durable_queue import StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import MAX_NAMED
 from durable_queue._command.operate.store import Store
 from durable_queue._operator.states import cause_id, state_of
-from durable_queue._ordering import order_key
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import kind_of
 
 SAMPLE = 500

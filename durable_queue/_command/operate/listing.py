@@ -29,6 +29,7 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import ancestors_of, families_of, family_of, tops_of
+from durable_queue._core.sentences import describe_statuses
 from durable_queue._operator.display import (
     ENCRYPTED,
     describe_time,
@@ -40,8 +41,7 @@ from durable_queue._operator.display import (
     visible,
 )
 from durable_queue._operator.states import STATUSES, cause_id, state_of
-from durable_queue._ordering import order_key
-from durable_queue._sentences import describe_statuses
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import format_instant
 
 _MAX_RELATED = 10

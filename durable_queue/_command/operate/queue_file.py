@@ -29,8 +29,8 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import CommandError, Store, as_argument
 from durable_queue._command.terminal import command_line
-from durable_queue._ordering import order_key
 from durable_queue.changes import Change
+from durable_queue.storage._ordering import order_key
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 
 _T = TypeVar("_T")

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import ClassVar, Protocol, TypeVar
 
 from durable_queue import Consumer, DurableQueue, StorageError, StoredTask, TaskStatus
-from durable_queue._boundary import StorageBoundary
 from durable_queue._command.address import hide_password
 from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output, name_of
@@ -23,6 +22,7 @@ from durable_queue._operator.finding import MIN_SUFFIX, Finder
 from durable_queue._operator.states import state_of
 from durable_queue.queue import engine_of
 from durable_queue.storage import QueueStorage, TaskFilter
+from durable_queue.storage._boundary import StorageBoundary
 
 _T = TypeVar("_T")
 

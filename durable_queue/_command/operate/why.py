@@ -44,12 +44,12 @@ from durable_queue._command.operate.shell_jobs import (
 )
 from durable_queue._command.operate.store import Store
 from durable_queue._core.family import owners_of
+from durable_queue._core.sentences import Style, named_ids
 from durable_queue._operator.advising import Advice, Remedy, advise
 from durable_queue._operator.display import describe_count, describe_stopped, visible
 from durable_queue._operator.explained import describe_explanation
 from durable_queue._operator.holds import to_release
 from durable_queue._operator.states import cause_id, state_of
-from durable_queue._sentences import Style, named_ids
 from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.tasks import ACTIVE_STATUSES
 

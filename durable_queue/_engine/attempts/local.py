@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import cattrs
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.backend import Backend, calling_backend, exit_error
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
@@ -39,6 +38,7 @@ from durable_queue.errors import (
 from durable_queue.health import ProgressReport
 from durable_queue.outcomes import HandedOff, Postponed
 from durable_queue.storage import StoredStep
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:

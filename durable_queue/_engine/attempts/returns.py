@@ -16,7 +16,7 @@ from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_op
 from durable_queue._engine.notices import SPAWNS_ITSELF, output_is_unused
 from durable_queue._engine.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
-from durable_queue._options import OWN_METADATA
+from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util.checks import AUTOMATIC
 from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call

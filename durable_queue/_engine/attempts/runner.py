@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection
 from datetime import timedelta
 from typing import Any, Protocol
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.encrypting import Encrypting
@@ -22,6 +21,7 @@ from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
 from durable_queue.health import RunState
 from durable_queue.outcomes import Outcome
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask
 
 

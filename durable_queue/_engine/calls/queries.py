@@ -11,11 +11,11 @@ import attrs
 from durable_queue._core.failures import reason_of, status_of
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._ordering import order_key
 from durable_queue._util.storage_faults import fault_of, with_cause
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
 from durable_queue.storage import PAGE_SIZE, TaskFilter
+from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:

@@ -9,11 +9,11 @@ from types import ModuleType
 from typing import Any, Literal, TypeAlias, TypeVar, cast, get_origin
 
 from durable_queue._engine.attempts.runner import Runner
-from durable_queue._methods import BoundTaskMethod
-from durable_queue._register_options import RegisterOptions as RegisterOptions
+from durable_queue._options.register import RegisterOptions as RegisterOptions
 from durable_queue._util.checks import check_kind
 from durable_queue._util.frames import without_our_frames
 from durable_queue.calls import Declaration, declaration_of
+from durable_queue.functions._methods import BoundTaskMethod
 
 _Handler = TypeVar("_Handler")
 _Register = TypeVar("_Register", bound=Callable[..., None])

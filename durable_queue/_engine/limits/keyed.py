@@ -15,8 +15,8 @@ from durable_queue._engine.limits.keys import find_key, key_of
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.registry import Registry
 from durable_queue._engine.task_type import NO_LIMIT
-from durable_queue._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.clock import EPOCH
+from durable_queue.storage._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:

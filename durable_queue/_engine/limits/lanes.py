@@ -14,7 +14,7 @@ from sortedcontainers import SortedList, SortedSet
 
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._engine.limits.limiter import ClaimLimits
-from durable_queue._ordering import ReadyKey, can_be_claimed, is_eligible, ready_key
+from durable_queue.storage._ordering import ReadyKey, can_be_claimed, is_eligible, ready_key
 from durable_queue.tasks import StoredTask
 
 

@@ -14,8 +14,8 @@ from durable_queue._engine import notices
 from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._ordering import is_eligible, is_expired
 from durable_queue.clock import EPOCH
+from durable_queue.storage._ordering import is_eligible, is_expired
 from durable_queue.tasks import StoredTask, TaskStatus
 
 LONG_WAIT = timedelta(minutes=1)

@@ -22,11 +22,11 @@ from __future__ import annotations
 import asyncio
 from enum import Enum
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.arrivals import Arrivals
 from durable_queue.capabilities import StorageListener
 from durable_queue.errors import StorageClosedError
+from durable_queue.storage._boundary import StorageBoundary
 
 
 class LockState(Enum):

@@ -24,7 +24,6 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.claims import HITS_PER_WRITE
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
@@ -37,6 +36,7 @@ from durable_queue._engine.notifier import Notifier
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.errors import EncryptionError
+from durable_queue.storage._boundary import StorageBoundary
 
 MAX_WRITE_FAILURES = 3
 """How often a write of the worker may fail before other tasks start ahead of it."""

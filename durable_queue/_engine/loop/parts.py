@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import cattrs
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.lines import Waiter, WaitingLines
 from durable_queue._core.precedence import Precedence
 from durable_queue._core.ready_cache import ReadyCache
@@ -48,6 +47,7 @@ from durable_queue._engine.run_status import RunStatus
 from durable_queue._engine.task_log import TaskLog
 from durable_queue.clock import QueueClock
 from durable_queue.storage import QueueStorage
+from durable_queue.storage._boundary import StorageBoundary
 
 if TYPE_CHECKING:
     from durable_queue.adaptive import AdaptiveConcurrency

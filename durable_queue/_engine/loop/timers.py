@@ -13,13 +13,13 @@ import heapq
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.run_status import RunStatus
-from durable_queue._ordering import can_expire
 from durable_queue._util.loops import call_in
 from durable_queue.capabilities import Capability
 from durable_queue.clock import EPOCH, QueueClock, TimerHandle
+from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.storage._ordering import can_expire
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 RECHECK_EVERY = timedelta(seconds=1)

@@ -17,11 +17,11 @@ from typing import Any, NamedTuple
 import cloudpickle
 from distributed import Reschedule, get_worker
 
-from durable_queue._boundary import StorageBoundary
 from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._runners.importing import importable
 from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
 from durable_queue.clock import SystemQueueClock
+from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask
 
 Progress = tuple[float, str | None]

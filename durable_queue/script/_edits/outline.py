@@ -26,8 +26,8 @@ from durable_queue._caching.parts import PYTHON_VERSION, Kind, digests_by_name
 from durable_queue._caching.reach import REFLECTION
 from durable_queue._caching.scope import Scope
 from durable_queue._caching.variables import Variable
-from durable_queue._methods import BoundTaskMethod, TaskMethod
 from durable_queue.calls import Declaration
+from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 from durable_queue.script._edits.large_values import BoundedParts, LargeValues
 from durable_queue.script._edits.plain_calls import Loads, Name
 

@@ -9,8 +9,8 @@ import attrs
 import pytest
 
 from durable_queue import Explanation, ExplanationReason, ReasonKind, TaskStatus
+from durable_queue._core.sentences import Style
 from durable_queue._operator.explained import describe_explanation
-from durable_queue._sentences import Style
 from durable_queue_sqlite._sql.schema import MIGRATIONS
 from tests.command.operate.support import ROOT, task
 

@@ -8,9 +8,9 @@ import pytest
 
 from durable_queue import MemoryQueueStorage, RateLimit, ReasonKind, Save, TaskStatus, Update, task
 from durable_queue._engine.limits import keyed
-from durable_queue._ordering import is_eligible, ready_key
 from durable_queue.queue import engine_of
 from durable_queue.storage import ForwardingStorage
+from durable_queue.storage._ordering import is_eligible, ready_key
 from durable_queue.testing import FlakyStorage, advance, crash
 from tests.queue.common import (
     HOUR,

@@ -13,7 +13,6 @@ from datetime import datetime, timedelta
 from typing import Any, TypedDict
 
 import durable_queue
-from durable_queue._times import Duration, check_instant, later
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     AUTOMATIC,
@@ -25,6 +24,7 @@ from durable_queue._util.checks import (
 )
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.tables import plain_scalar
+from durable_queue._util.times import Duration, check_instant, later
 from durable_queue.errors import (
     PayloadError,
     TaskNotFoundError,

@@ -20,7 +20,6 @@ from datetime import datetime
 from typing import Any, ParamSpec, TypeVar, cast
 
 from durable_queue._compat import adapters
-from durable_queue._ordering import dependencies_first, is_eligible, order_key
 from durable_queue.errors import CorruptRecordError
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage import (
@@ -34,6 +33,7 @@ from durable_queue.storage import (
     TaskFilter,
     pages,
 )
+from durable_queue.storage._ordering import dependencies_first, is_eligible, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 _P = ParamSpec("_P")

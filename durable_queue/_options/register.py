@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Literal, TypeAlias, TypedDict
 
 import durable_queue
-from durable_queue._times import Duration
+from durable_queue._util.times import Duration
 
 Migrate: TypeAlias = Callable[[dict[str, Any], int], dict[str, Any]]
 """Takes a payload and its version and returns the payload of the next version."""

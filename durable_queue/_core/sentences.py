@@ -11,10 +11,10 @@ from typing import Any
 
 import attrs
 
-from durable_queue._ordering import can_expire
-from durable_queue._times import utc_time
 from durable_queue._util.storage_faults import with_cause
+from durable_queue._util.times import utc_time
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.storage._ordering import can_expire
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
 _QUEUE_SENTENCES = {

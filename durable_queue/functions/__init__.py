@@ -7,11 +7,11 @@ from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 import durable_queue
-from durable_queue._methods import TaskMethod
-from durable_queue._register_options import RegisterOptions
+from durable_queue._options.register import RegisterOptions
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
 from durable_queue._util.running import current_backend
 from durable_queue.calls import Call, Declaration
+from durable_queue.functions._methods import TaskMethod
 
 __all__ = ["TaskFunction", "task"]
 
