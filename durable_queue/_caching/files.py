@@ -14,7 +14,7 @@ from pathlib import Path, PurePath
 from types import FunctionType, ModuleType
 from typing import NamedTuple
 
-from durable_queue._caching.code_objects import attributes_of
+from durable_queue._caching.objects import attributes_of
 from durable_queue._util.json_text import SCALARS
 
 _COLLECTIONS = (list, tuple, set, frozenset, deque)

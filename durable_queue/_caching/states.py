@@ -17,8 +17,8 @@ from durable_queue._caching.entries import Result
 from durable_queue._caching.files import are_unchanged
 
 if TYPE_CHECKING:
-    from durable_queue._caching.code import Code
-    from durable_queue._caching.earlier import EarlierCode
+    from durable_queue._caching.code.code import Code
+    from durable_queue._caching.code.compat import EarlierCode
 
 _MOST_NAMES = 100
 """How many names a result stores. Each call of the function has a copy."""

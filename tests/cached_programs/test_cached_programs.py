@@ -94,7 +94,7 @@ def test_the_law_holds_in_a_pool():
             7,
             "a warning is missing",
         ),
-        ("_engine.caching.turns.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
+        ("_engine.caching.equal_calls.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
         ("script._edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
         (
             "script._resuming.Resuming._harm",

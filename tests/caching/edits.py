@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from types import ModuleType
 from unittest.mock import patch
 
-from durable_queue._caching.code import Code
+from durable_queue._caching.code.code import Code
 
 PRELUDE = """\
 import abc, argparse, collections, configparser, contextlib, dataclasses, datetime, decimal, enum, functools

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue._caching.code import Code
+from durable_queue._caching.code.code import Code
 from tests.caching import edits
 from tests.caching.edits import digest_of, function_of, sides
 

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from durable_queue._caching.parts import Parts
+from durable_queue._caching.code.parts import Parts
 from durable_queue.script._edits.outline import Outline
 
 pytestmark = pytest.mark.medium
@@ -74,7 +74,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_digest_takes_far_less_memory_than_the_value(shape, monkeypatch):
-    monkeypatch.setattr("durable_queue._caching.labels._MOST_KEPT", 100_000)
+    monkeypatch.setattr("durable_queue._caching.code.labels._MOST_KEPT", 100_000)
     value = SHAPES[shape]()
 
     tracemalloc.start()

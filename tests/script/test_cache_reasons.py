@@ -100,7 +100,7 @@ def test_there_is_no_advice_where_the_other_option_would_not_help(edited, cache,
 def test_another_version_of_python_is_named_alone(edited, monkeypatch):
     """S29.11: all bytecode differs then."""
     with monkeypatch.context() as patch:
-        patch.setattr("durable_queue._caching.code.PYTHON_VERSION", "3.10")
+        patch.setattr("durable_queue._caching.code.code.PYTHON_VERSION", "3.10")
         edited(function("1"))
 
     assert edited(function("2")).lines == [

@@ -194,7 +194,7 @@ def main(sweep: Callable[[Path, int, int], dict[str, int]], promise: str) -> int
     arguments = parser.parse_args()
     folder = Path(tempfile.mkdtemp(prefix="script-", dir=arguments.folder)).resolve()
     # Once, and not in every process.
-    for module in ("script._session", "_caching.code"):
+    for module in ("script._session", "_caching.code.code"):
         import_module(f"durable_queue.{module}")
     try:
         sweeps = [sweep(folder / str(slots), slots, arguments.every) for slots in arguments.slots or SLOTS]

@@ -18,6 +18,7 @@ from functools import cache, partial
 from typing import NamedTuple, TypeVar, cast
 
 from durable_queue._caching import names
+from durable_queue._caching.compat import upgraded, with_files_by_role
 from durable_queue._caching.entries import Result, results_in, text_of
 from durable_queue._caching.files import names_another_file, paths_in, possible_file_names_in
 from durable_queue._caching.states import Reason
@@ -26,9 +27,8 @@ from durable_queue._engine.caching import folders, sentences
 from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
 from durable_queue._engine.caching.drift import Degree, Drift, Ran
+from durable_queue._engine.caching.equal_calls import AnyCall, Turns
 from durable_queue._engine.caching.reports import Reports
-from durable_queue._engine.caching.turns import AnyCall, Turns
-from durable_queue._engine.caching.upgrading import upgraded, with_files_by_role
 from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.notices import Notice

@@ -19,8 +19,8 @@ from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
-    from durable_queue._caching.code import Code
-    from durable_queue._caching.variables import Place
+    from durable_queue._caching.code.code import Code
+    from durable_queue._caching.code.variables import Place
 
 
 class CachedCall:
@@ -111,7 +111,7 @@ class CachedFunctions:
 
     def _code_of(self, source: TaskType | type) -> Code:
         if source not in self._codes:
-            from durable_queue._caching.code import Code  # noqa: PLC0415 - most programs cache nothing
+            from durable_queue._caching.code.code import Code  # noqa: PLC0415 - most programs cache nothing
 
             if isinstance(source, TaskType):
                 self._defaults[source] = _defaults_of(source)

@@ -16,7 +16,7 @@ from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry import Registry
 
 if TYPE_CHECKING:
-    from durable_queue._caching.code_changes import Changes
+    from durable_queue._caching.code.changes import Changes
 
 
 class Ran(NamedTuple):
@@ -91,7 +91,7 @@ class Drift:
 
     @cached_property
     def _changed_by_tasks(self) -> Changes:
-        from durable_queue._caching.code import changes_by  # noqa: PLC0415 - most programs cache nothing
+        from durable_queue._caching.code.code import changes_by  # noqa: PLC0415 - most programs cache nothing
 
         handlers = [one.handler for one in list(self._registry.types.values()) if one.handler]
         return changes_by([*handlers, *self._hooks.middleware])

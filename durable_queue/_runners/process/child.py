@@ -132,7 +132,7 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
 
 def _code_before_first_call(task_type: str, handler: object) -> Mapping[str, str]:
     """Return what the queue compares with its own code, since this process has imported the program anew."""
-    from durable_queue._caching.code import same_in_each_process  # noqa: PLC0415 - most programs cache nothing
+    from durable_queue._caching.code.code import same_in_each_process  # noqa: PLC0415 - most programs cache nothing
 
     # A method is another object in each call, and a replaced function has the same type.
     key = task_type, getattr(handler, "__module__", None), getattr(handler, "__qualname__", None)

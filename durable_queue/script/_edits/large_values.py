@@ -13,11 +13,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple, TypeAlias
 
-from durable_queue._caching.code_definitions import Description
-from durable_queue._caching.code_objects import is_a, loaded, module_of
-from durable_queue._caching.labels import PIECE, LongLabel
-from durable_queue._caching.parts import Kind, Part, Parts
-from durable_queue._caching.scope import Scope
+from durable_queue._caching.code.definitions import Description
+from durable_queue._caching.code.labels import PIECE, LongLabel
+from durable_queue._caching.code.parts import Kind, Part, Parts
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.objects import is_a, loaded, module_of
 from durable_queue._util.json_text import SCALARS
 
 MOST_ITEMS = 1_000_000

@@ -19,13 +19,13 @@ from types import MethodType
 from typing import Any
 
 from durable_queue._caching import names
-from durable_queue._caching.code_definitions import Description
-from durable_queue._caching.code_instructions import imports_of
-from durable_queue._caching.code_objects import attributes_of, body_of, is_a, lineage_of, module_of, name_of
-from durable_queue._caching.parts import PYTHON_VERSION, Kind, digests_by_name
-from durable_queue._caching.reach import REFLECTION
-from durable_queue._caching.scope import Scope
-from durable_queue._caching.variables import Variable
+from durable_queue._caching.code.definitions import Description
+from durable_queue._caching.code.instructions import imports_of
+from durable_queue._caching.code.parts import PYTHON_VERSION, Kind, digests_by_name
+from durable_queue._caching.code.reach import REFLECTION
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.code.variables import Variable
+from durable_queue._caching.objects import attributes_of, body_of, is_a, lineage_of, module_of, name_of
 from durable_queue.calls import Declaration
 from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 from durable_queue.script._edits.large_values import BoundedParts, LargeValues

@@ -7,7 +7,7 @@ from itertools import pairwise
 from types import CodeType
 from typing import TypeAlias
 
-from durable_queue._caching.code_instructions import (
+from durable_queue._caching.code.instructions import (
     LOADS_ATTRIBUTE,
     LOADS_CELL,
     LOADS_GLOBAL,

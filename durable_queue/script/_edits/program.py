@@ -12,9 +12,9 @@ from contextlib import suppress
 from functools import cached_property
 
 from durable_queue._caching import names
-from durable_queue._caching.code_changes import Changes
-from durable_queue._caching.code_objects import inherited, is_a
-from durable_queue._caching.parts import Kind, Part
+from durable_queue._caching.code.changes import Changes
+from durable_queue._caching.code.parts import Kind, Part
+from durable_queue._caching.objects import inherited, is_a
 from durable_queue._engine.registry import Registry
 from durable_queue.retry import RetryPolicy
 from durable_queue.script._edits.large_values import LargeValues

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from durable_queue._caching.code_objects import attributes_of
+from durable_queue._caching.objects import attributes_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._options.enqueue import OWN_METADATA

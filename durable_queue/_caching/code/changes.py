@@ -12,7 +12,7 @@ from itertools import pairwise
 from types import CodeType
 from typing import Literal
 
-from durable_queue._caching.code_instructions import (
+from durable_queue._caching.code.instructions import (
     JUMPS,
     LOADS_ATTRIBUTE,
     LOADS_CELL,

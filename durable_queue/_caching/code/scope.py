@@ -11,7 +11,7 @@ from pathlib import PurePath
 from types import FunctionType, MethodType
 from typing import Any
 
-from durable_queue._caching.code_objects import (
+from durable_queue._caching.objects import (
     attributes_of,
     cells_of,
     inherited,

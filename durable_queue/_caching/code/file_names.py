@@ -13,10 +13,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 
-from durable_queue._caching.code_instructions import texts_of
+from durable_queue._caching.code.instructions import texts_of
+from durable_queue._caching.code.parts import Part
+from durable_queue._caching.code.reach import Reach
 from durable_queue._caching.files import looks_like_file_name
-from durable_queue._caching.parts import Part
-from durable_queue._caching.reach import Reach
 
 _MOST_FILES = 100
 _MOST_FOLDERS = 20

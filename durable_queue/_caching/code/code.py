@@ -9,18 +9,25 @@ from functools import cached_property
 from pathlib import Path
 
 from durable_queue._caching import names
-from durable_queue._caching.assignments import Assignments
-from durable_queue._caching.blanks import parts_of_function
-from durable_queue._caching.blind_spots import BlindSpots, blind_spots_of, is_read
-from durable_queue._caching.code_changes import Changes
-from durable_queue._caching.code_definitions import default_of
-from durable_queue._caching.code_objects import is_a
-from durable_queue._caching.earlier import EarlierCode
+from durable_queue._caching.code.assignments import Assignments
+from durable_queue._caching.code.blanks import parts_of_function
+from durable_queue._caching.code.blind_spots import BlindSpots, blind_spots_of, is_read
+from durable_queue._caching.code.changes import Changes
+from durable_queue._caching.code.compat import EarlierCode
+from durable_queue._caching.code.definitions import default_of
+from durable_queue._caching.code.parts import (
+    PYTHON_VERSION,
+    Kind,
+    Part,
+    Parts,
+    digest_of_texts,
+    digests_by_name,
+)
+from durable_queue._caching.code.reach import Reach, reach_of
+from durable_queue._caching.code.settings import Settings
+from durable_queue._caching.code.variables import Place
 from durable_queue._caching.files import paths_among
-from durable_queue._caching.parts import PYTHON_VERSION, Kind, Part, Parts, digest_of_texts, digests_by_name
-from durable_queue._caching.reach import Reach, reach_of
-from durable_queue._caching.settings import Settings
-from durable_queue._caching.variables import Place
+from durable_queue._caching.objects import is_a
 
 logger = logging.getLogger("durable_queue")
 

@@ -13,16 +13,16 @@ from enum import Enum
 from pathlib import PurePath
 from types import CodeType, FunctionType
 
-from durable_queue._caching.blind_spots import is_client_or_logger
-from durable_queue._caching.code_instructions import (
+from durable_queue._caching.code.blind_spots import is_client_or_logger
+from durable_queue._caching.code.instructions import (
     JUMPS,
     LOADS_ATTRIBUTE,
     instructions_of,
     nested_in,
     unfused,
 )
-from durable_queue._caching.code_objects import attributes_of, inherited, is_a, loaded
-from durable_queue._caching.reach import CONSTRUCTORS
+from durable_queue._caching.code.reach import CONSTRUCTORS
+from durable_queue._caching.objects import attributes_of, inherited, is_a, loaded
 
 _DATA = (
     str,

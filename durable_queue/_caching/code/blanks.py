@@ -12,10 +12,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from contextlib import suppress
 
-from durable_queue._caching.code_changes import Changes
-from durable_queue._caching.parts import Part, Parts
-from durable_queue._caching.reach import CONSTRUCTORS, reach_of
-from durable_queue._caching.variables import Place, Variable
+from durable_queue._caching.code.changes import Changes
+from durable_queue._caching.code.parts import Part, Parts
+from durable_queue._caching.code.reach import CONSTRUCTORS, reach_of
+from durable_queue._caching.code.variables import Place, Variable
 
 _MAY_BE_BLANK = {type(None), int, float, list, dict, set}
 

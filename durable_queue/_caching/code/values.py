@@ -33,14 +33,16 @@ from types import (
 )
 from typing import Any
 
-from durable_queue._caching.code_definitions import (
+from durable_queue._caching.code.definitions import (
     Description,
     describe_class,
     describe_code,
     describe_function,
     named_in,
 )
-from durable_queue._caching.code_objects import (
+from durable_queue._caching.code.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.objects import (
     FROZEN_DICT,
     attributes_of,
     has_hidden_state,
@@ -52,8 +54,6 @@ from durable_queue._caching.code_objects import (
     module_name,
     module_of,
 )
-from durable_queue._caching.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
-from durable_queue._caching.scope import Scope
 from durable_queue.calls import Declaration
 
 _SCALARS = frozenset({NoneType, bool, int, float, complex, str, bytes})

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from durable_queue._caching.code_changes import Changes
-from durable_queue._caching.parts import Part, Parts
+from durable_queue._caching.code.changes import Changes
+from durable_queue._caching.code.parts import Part, Parts
 from durable_queue._util.json_text import SCALARS
 
 _LARGE = 300

@@ -12,8 +12,11 @@ from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
 
-from durable_queue._caching.code_instructions import steps_of
-from durable_queue._caching.code_objects import (
+from durable_queue._caching.code.instructions import steps_of
+from durable_queue._caching.code.labels import LongLabel
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.code.variables import Variable, variables_as_in_0_4_0, variables_of
+from durable_queue._caching.objects import (
     attributes_of,
     body_of,
     imported,
@@ -24,9 +27,6 @@ from durable_queue._caching.code_objects import (
     module_of_function,
     name_of,
 )
-from durable_queue._caching.labels import LongLabel
-from durable_queue._caching.scope import Scope
-from durable_queue._caching.variables import Variable, variables_as_in_0_4_0, variables_of
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations

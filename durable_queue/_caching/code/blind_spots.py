@@ -10,8 +10,12 @@ from pathlib import PurePath
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from durable_queue._caching.code_instructions import imports_of, uses_of
-from durable_queue._caching.code_objects import (
+from durable_queue._caching.code.file_names import file_names_in
+from durable_queue._caching.code.instructions import imports_of, uses_of
+from durable_queue._caching.code.parts import Kind, Part, Parts
+from durable_queue._caching.code.reach import Reach
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.objects import (
     attributes_of,
     cells_of,
     imported,
@@ -23,10 +27,6 @@ from durable_queue._caching.code_objects import (
     module_name,
     module_of,
 )
-from durable_queue._caching.file_names import file_names_in
-from durable_queue._caching.parts import Kind, Part, Parts
-from durable_queue._caching.reach import Reach
-from durable_queue._caching.scope import Scope
 from durable_queue._util.json_text import SCALARS
 
 _CLOSING = ("close", "aclose", "__exit__", "__aexit__")

@@ -17,14 +17,14 @@ from functools import cached_property, partial
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from durable_queue._caching.code_changes import Changes
-from durable_queue._caching.code_definitions import Description, named_parts_of
-from durable_queue._caching.code_objects import attributes_of, inherited, is_a, module_of, name_of
+from durable_queue._caching.code.changes import Changes
+from durable_queue._caching.code.definitions import Description, named_parts_of
+from durable_queue._caching.code.reach import CONSTRUCTORS
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.code.variables import Place, Variable, environment_passed_on
+from durable_queue._caching.code.walk import Walk
 from durable_queue._caching.names import INSTANCE, OWN_CODE
-from durable_queue._caching.reach import CONSTRUCTORS
-from durable_queue._caching.scope import Scope
-from durable_queue._caching.variables import Place, Variable, environment_passed_on
-from durable_queue._caching.walk import Walk
+from durable_queue._caching.objects import attributes_of, inherited, is_a, module_of, name_of
 from durable_queue._util.json_text import SCALARS
 
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)

@@ -9,8 +9,9 @@ from functools import partial
 from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
-from durable_queue._caching.code_instructions import Use, texts_of, uses_of, words_of
-from durable_queue._caching.code_objects import (
+from durable_queue._caching.code.instructions import Use, texts_of, uses_of, words_of
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.objects import (
     FROZEN_DICT,
     attributes_of,
     cells_of,
@@ -21,7 +22,6 @@ from durable_queue._caching.code_objects import (
     module_name,
     module_of_function,
 )
-from durable_queue._caching.scope import Scope
 
 _COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
 _USE_ENVIRONMENT = {"environ", "getenv"}

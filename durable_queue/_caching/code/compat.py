@@ -9,11 +9,11 @@ import sys
 from functools import cached_property
 from types import FunctionType
 
-from durable_queue._caching.code_definitions import Description
+from durable_queue._caching.code.definitions import Description
+from durable_queue._caching.code.reach import reach_of
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.code.walk import Walk
 from durable_queue._caching.files import paths_among
-from durable_queue._caching.reach import reach_of
-from durable_queue._caching.scope import Scope
-from durable_queue._caching.walk import Walk
 
 
 class EarlierCode(Walk):

@@ -14,8 +14,10 @@ from pathlib import Path
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from durable_queue._caching.code_instructions import joined_names_of, words_of
-from durable_queue._caching.code_objects import (
+from durable_queue._caching.code.instructions import joined_names_of, words_of
+from durable_queue._caching.code.scope import Scope
+from durable_queue._caching.code.variables import variables_of
+from durable_queue._caching.objects import (
     attributes_of,
     body_of,
     is_a,
@@ -25,8 +27,6 @@ from durable_queue._caching.code_objects import (
     module_of,
     module_of_function,
 )
-from durable_queue._caching.scope import Scope
-from durable_queue._caching.variables import variables_of
 from durable_queue._util.json_text import SCALARS
 from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 
