@@ -109,7 +109,7 @@ __all__ = [
 _NAMES_BY_MODULE = {
     "_engine.attempts.context": "TaskContext",
     "_engine.attempts.middleware": "Middleware",
-    "_engine.subscriptions": "Subscription",
+    "_engine.events.subscriptions": "Subscription",
     "adaptive": "AdaptiveConcurrency ConcurrencyDecision ConcurrencyReason SystemLoad",
     "blocking": "BlockingQueue BlockingSubscription",
     "calls": "Call TaskId",
@@ -158,7 +158,7 @@ if TYPE_CHECKING:
     # Type checkers, editors and PyInstaller read these imports. They do not see `__getattr__`, which would hide typos.
     from durable_queue._engine.attempts.context import TaskContext
     from durable_queue._engine.attempts.middleware import Middleware
-    from durable_queue._engine.subscriptions import Subscription
+    from durable_queue._engine.events.subscriptions import Subscription
     from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
     from durable_queue.blocking import BlockingQueue, BlockingSubscription
     from durable_queue.calls import Call, TaskId

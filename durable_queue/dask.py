@@ -19,7 +19,7 @@ from typing import Any
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._runners.dask.call import pack, sendable
 from durable_queue._runners.dask.watch import Link, Watch
 from durable_queue._runners.importing import is_being_defined

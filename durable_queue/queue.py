@@ -32,8 +32,14 @@ from durable_queue._core.operations import purgeable
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.attempts.middleware import Middleware, checked_middleware
 from durable_queue._engine.attempts.runner import Runner
-from durable_queue._engine.calls.completions import Completions
-from durable_queue._engine.calls.enqueue import (
+from durable_queue._engine.drafting import Node
+from durable_queue._engine.engine import Engine
+from durable_queue._engine.events.subscriptions import Subscription
+from durable_queue._engine.hooks import Hooks
+from durable_queue._engine.loop.outcome_settings import OutcomeSettings
+from durable_queue._engine.loop.parts import Options
+from durable_queue._engine.methods.completions import Completions
+from durable_queue._engine.methods.enqueue import (
     FIRST,
     chained_nodes,
     enqueue,
@@ -41,24 +47,18 @@ from durable_queue._engine.calls.enqueue import (
     one_node,
     run_factory,
 )
-from durable_queue._engine.calls.failed import failed_error
-from durable_queue._engine.calls.operation_base import Operation
-from durable_queue._engine.calls.register import (
+from durable_queue._engine.methods.failed import failed_error
+from durable_queue._engine.methods.operation_base import Operation
+from durable_queue._engine.methods.register import (
     RegisterOptions,
     handler_decorator,
     task_functions,
     with_declared_options,
 )
-from durable_queue._engine.calls.register import RunIn as RunIn
-from durable_queue._engine.calls.schedules import schedule_function
-from durable_queue._engine.drafting import Node
-from durable_queue._engine.engine import Engine
-from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.loop.parts import Options
-from durable_queue._engine.migration import Migrate
-from durable_queue._engine.outcome_settings import OutcomeSettings
-from durable_queue._engine.subscriptions import Subscription
-from durable_queue._engine.task_type import ErrorGates, TaskType
+from durable_queue._engine.methods.register import RunIn as RunIn
+from durable_queue._engine.methods.schedules import schedule_function
+from durable_queue._engine.registry.migration import Migrate
+from durable_queue._engine.registry.task_type import ErrorGates, TaskType
 from durable_queue._options.enqueue import (
     QueueEnqueueOptions,
     SharedOptions,
@@ -564,7 +564,7 @@ class DurableQueue:
         nodes = one_node(task, options, QueueEnqueueOptions)
         given = nodes[0].options
         if given and wants_to_replace(given):
-            from durable_queue._engine.calls.replacing import replace
+            from durable_queue._engine.methods.replacing import replace
 
             engine = self._engine
             return await replace(nodes[0], engine.drafter, engine.dispatcher, engine.begin_call)
@@ -682,7 +682,7 @@ class DurableQueue:
                 the calls cannot be sent to that queue. Only a standby may then pass such a function, and only if the
                 consumer has the schedule with the same times.
         """
-        from durable_queue._engine.calls.operations import SetSchedule
+        from durable_queue._engine.methods.operations import SetSchedule
 
         self._engine.begin_call()
         check_name(name, "name")
@@ -711,7 +711,7 @@ class DurableQueue:
         Raises:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Unschedule
+        from durable_queue._engine.methods.operations import Unschedule
 
         check_name(name, "name")
         return await self._call(Unschedule(name))
@@ -1011,7 +1011,7 @@ class DurableQueue:
             TaskNotFoundError: no task with this id is stored.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Cancel
+        from durable_queue._engine.methods.operations import Cancel
 
         check_name(task_id, "task_id")
         self._engine.cancelled_keys.note("task", task_id)
@@ -1029,7 +1029,7 @@ class DurableQueue:
         Raises:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import CancelGroup
+        from durable_queue._engine.methods.operations import CancelGroup
 
         check_name(group, "group")
         self._engine.cancelled_keys.note("group", group)
@@ -1076,7 +1076,7 @@ class DurableQueue:
                 dependency did not complete, which with `causes` matters only if the dependency was deleted.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Retry
+        from durable_queue._engine.methods.operations import Retry
 
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
@@ -1108,7 +1108,7 @@ class DurableQueue:
                 this queue is not started.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import RetryGroup
+        from durable_queue._engine.methods.operations import RetryGroup
 
         self._engine.check_can_wait("retry_group")
         check_name(group, "group")
@@ -1141,7 +1141,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
             Exception: whatever the storage raised. The tasks that were retried before the error stay retried.
         """
-        from durable_queue._engine.calls.operations import Replay
+        from durable_queue._engine.methods.operations import Replay
 
         check_choice(task_id, reason, "reason")
         if reason is not None:
@@ -1176,7 +1176,7 @@ class DurableQueue:
             TypeError: not exactly one of `task_id` and `group` is given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Hold
+        from durable_queue._engine.methods.operations import Hold
 
         check_id_or_group(task_id, group)
         return await self._call(Hold(task_id, group, bool(interrupt)))
@@ -1199,7 +1199,7 @@ class DurableQueue:
             TypeError: not exactly one of `task_id` and `group` is given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Release
+        from durable_queue._engine.methods.operations import Release
 
         check_id_or_group(task_id, group)
         return await self._call(Release(task_id, group))
@@ -1242,7 +1242,7 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
             QueueStateError: the consumer is too old for this call.
         """
-        from durable_queue._engine.calls.operations import Reschedule
+        from durable_queue._engine.methods.operations import Reschedule
 
         check_name(task_id, "task_id")
         return await self._call(Reschedule(task_id, *checked_reschedule_options(delay, run_at, priority)))
@@ -1255,7 +1255,7 @@ class DurableQueue:
             TaskStateError: the task has not ended, or another task waits for it or takes its output.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import DeleteTask
+        from durable_queue._engine.methods.operations import DeleteTask
 
         check_name(task_id, "task_id")
         await self._call(DeleteTask(task_id))
@@ -1280,7 +1280,7 @@ class DurableQueue:
             ValueError: one of the statuses is that of an unfinished task.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Purge
+        from durable_queue._engine.methods.operations import Purge
 
         not_after = instant_before(self._engine.clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
@@ -1303,7 +1303,7 @@ class DurableQueue:
                 been rewritten.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import Reencrypt
+        from durable_queue._engine.methods.operations import Reencrypt
 
         if self._engine.encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
@@ -1335,7 +1335,7 @@ class DurableQueue:
                 function. The task stays handed off.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import CompleteHandOff
+        from durable_queue._engine.methods.operations import CompleteHandOff
 
         self._engine.begin_call()
         check_name(task_id, "task_id")
@@ -1361,7 +1361,7 @@ class DurableQueue:
             HandOffError: the task is not handed off, or it has another reference.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._engine.calls.operations import FailHandOff
+        from durable_queue._engine.methods.operations import FailHandOff
 
         self._engine.begin_call()
         check_name(task_id, "task_id")
@@ -1578,7 +1578,7 @@ class DurableQueue:
         This also works while the storage fails, and the counts of tasks are then None. SQLite takes about 0.2 s to
         count a million unfinished tasks, and other calls wait meanwhile.
         """
-        from durable_queue._engine.calls.operations import Health
+        from durable_queue._engine.methods.operations import Health
 
         self._engine.binding.bind()
         return await self._engine.queries.whole_health(await self._engine.dispatcher.ask(Health()))
@@ -1599,8 +1599,8 @@ class DurableQueue:
             CorruptRecordError: the record cannot be read.
         """
         from durable_queue._core.explaining import explain
-        from durable_queue._engine.calls.operations import Explain
-        from durable_queue._engine.calls.situation import explain_with
+        from durable_queue._engine.methods.operations import Explain
+        from durable_queue._engine.methods.situation import explain_with
 
         check_name(task_id, "task_id")
         self._engine.binding.bind()
@@ -1620,8 +1620,8 @@ class DurableQueue:
             sentence, which does not name the group.
         """
         from durable_queue._core.explaining import explain_group
-        from durable_queue._engine.calls.operations import ExplainGroup
-        from durable_queue._engine.calls.situation import explain_with
+        from durable_queue._engine.methods.operations import ExplainGroup
+        from durable_queue._engine.methods.situation import explain_with
 
         check_name(group, "group")
         self._engine.binding.bind()
@@ -1654,10 +1654,10 @@ class DurableQueue:
 
     def _load_ahead(self) -> None:
         """Load what the methods import late. A service may run out of descriptors, or outlive its installation."""
-        import durable_queue._engine.calls.bodies
-        import durable_queue._engine.calls.open_requests
-        import durable_queue._engine.calls.replacing
         import durable_queue._engine.limits.lanes
+        import durable_queue._engine.methods.bodies
+        import durable_queue._engine.methods.open_requests
+        import durable_queue._engine.methods.replacing
         import durable_queue.limits
         import durable_queue.preview  # noqa: F401
 

@@ -19,7 +19,9 @@ from durable_queue._core.keys import Access
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
-from durable_queue._engine.calls.enqueue import (
+from durable_queue._engine.drafting import Drafter, Drafting, Node
+from durable_queue._engine.loop.writer import MAX_REPEATED_CONFLICTS
+from durable_queue._engine.methods.enqueue import (
     FIRST,
     chained_nodes,
     ids_of,
@@ -27,11 +29,9 @@ from durable_queue._engine.calls.enqueue import (
     one_node,
     store_drafts,
 )
-from durable_queue._engine.calls.register import RegisterOptions as RegisterOptions
-from durable_queue._engine.calls.register import declared_options
-from durable_queue._engine.drafting import Drafter, Drafting, Node
-from durable_queue._engine.loop.writer import MAX_REPEATED_CONFLICTS
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.methods.register import RegisterOptions as RegisterOptions
+from durable_queue._engine.methods.register import declared_options
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._options.enqueue import EnqueueOptions as EnqueueOptions
 from durable_queue._options.enqueue import SharedOptions as SharedOptions
 from durable_queue._util.checks import check_kind

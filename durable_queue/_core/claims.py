@@ -11,10 +11,10 @@ from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.keys import Successors
-from durable_queue._core.lines import WaitingLines
 from durable_queue._core.precedence import may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.events import TaskStarted
 from durable_queue.outcomes import Completed
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key

@@ -15,11 +15,11 @@ from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
 from durable_queue._core.failures import is_dependency_failure
-from durable_queue._core.lines import WaitingLines
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import walk
+from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.clock import EPOCH
 from durable_queue.outcomes import Interrupted
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key

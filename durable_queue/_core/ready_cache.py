@@ -7,8 +7,8 @@ from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from datetime import datetime
 
-from durable_queue._core.lines import WaitingLines
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import ready_key
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask

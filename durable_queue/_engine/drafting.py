@@ -19,12 +19,12 @@ from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn
-from durable_queue._engine.arguments import arguments_of
 from durable_queue._engine.hooks import Enqueueing, Hooks
 from durable_queue._engine.notices import outputs_bypass_wrapper
-from durable_queue._engine.readings import WrappedType
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.arguments import arguments_of
+from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.registry.wrappers import WrappedType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name

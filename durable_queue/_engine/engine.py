@@ -22,20 +22,20 @@ from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.attempts.middleware import check_synchronous
 from durable_queue._engine.attempts.runner import Runner
-from durable_queue._engine.calls.dispatch import Dispatcher
-from durable_queue._engine.calls.handoffs import HandOffs
-from durable_queue._engine.calls.operation_base import Target
-from durable_queue._engine.calls.queries import Queries
-from durable_queue._engine.calls.tree_counts import TreeCounts
-from durable_queue._engine.calls.waits import Waits
-from durable_queue._engine.exits import prepare_exit
-from durable_queue._engine.lifecycle import Lifecycle
+from durable_queue._engine.lifecycle.exits import prepare_exit
+from durable_queue._engine.lifecycle.lifecycle import Lifecycle
 from durable_queue._engine.loop.claimer import Claimer
 from durable_queue._engine.loop.parts import Options, Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.handoffs import HandOffs
+from durable_queue._engine.methods.operation_base import Target
+from durable_queue._engine.methods.queries import Queries
+from durable_queue._engine.methods.tree_counts import TreeCounts
+from durable_queue._engine.methods.waits import Waits
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.runner_host import EngineHost
-from durable_queue._engine.task_type import TaskType
 from durable_queue._util.loops import call_in
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.storage import Capability, QueueStorage

@@ -16,10 +16,10 @@ from durable_queue._engine.attempts.errors import (
 )
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import Runner
-from durable_queue._engine.calls.handoffs import HandOffs
+from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.subscriptions import Subscription
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.methods.handoffs import HandOffs
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
 from durable_queue.health import RunState

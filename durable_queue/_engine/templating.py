@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 from durable_queue._engine import notices
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
 from durable_queue._util.facts import MAKERS, Facts, facts_text, put_facts
 from durable_queue._util.json_text import SCALARS, JsonText

@@ -6,7 +6,7 @@ from typing import Literal
 
 import attrs
 
-from durable_queue._engine.calls.operations import Retry
+from durable_queue._engine.methods.operations import Retry
 from durable_queue.errors import TaskStateError
 from durable_queue.preview import Preview, retry_keeping_time
 from durable_queue.queue import DurableQueue, engine_of

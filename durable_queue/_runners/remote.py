@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import cattrs
 
 from durable_queue._core.failures import trace_of
-from durable_queue._engine.arguments import Arguments
 from durable_queue._engine.attempts.backend import Backend, HandlerReturn, current_backend, exit_error
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.middleware import Middleware, call_inside
@@ -25,7 +24,8 @@ from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
 from durable_queue._engine.notices import Notice, output_is_unused
-from durable_queue._engine.reported import check_reported
+from durable_queue._engine.registry.arguments import Arguments
+from durable_queue._engine.registry.reported_results import check_reported
 from durable_queue._util import json_text
 from durable_queue._util.error_json import error_from_json, error_to_json, text_of
 from durable_queue._util.fork import Process

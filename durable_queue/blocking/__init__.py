@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Un
 
 import durable_queue
 from durable_queue._engine.attempts.context import TaskContext
-from durable_queue._engine.calls.register import RegisterOptions, handler_decorator
-from durable_queue._engine.calls.waits import MIN_READ_SECONDS
+from durable_queue._engine.methods.register import RegisterOptions, handler_decorator
+from durable_queue._engine.methods.waits import MIN_READ_SECONDS
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.exports import set_module

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Generator
 from typing import NoReturn
 
-from durable_queue._engine.calls.completions import Completions
-from durable_queue._engine.calls.waits import MIN_READ_SECONDS
+from durable_queue._engine.methods.completions import Completions
+from durable_queue._engine.methods.waits import MIN_READ_SECONDS
 from durable_queue._util.frames import without_our_frames
 from durable_queue.blocking._inline import Fallback
 from durable_queue.blocking._loop_thread import LoopThread

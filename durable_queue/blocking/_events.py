@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Generic, Self
 
-from durable_queue._engine.subscriptions import Event_co, Subscription
+from durable_queue._engine.events.subscriptions import Event_co, Subscription
 from durable_queue._util.checks import check_optional_delay
 from durable_queue.blocking._inline import Deadline, Fallback
 from durable_queue.blocking._loop_thread import LoopThread

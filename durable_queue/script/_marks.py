@@ -19,9 +19,9 @@ from typing import Any, NamedTuple
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._engine.calls.enqueue import one_node
 from durable_queue._engine.drafting import Drafter, Drafting
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.methods.enqueue import one_node
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util import json_text
 from durable_queue.calls import Call

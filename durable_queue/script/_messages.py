@@ -10,7 +10,7 @@ from pathlib import PurePath
 
 from durable_queue._engine.caching.sentences import listed
 from durable_queue._engine.notices import Notice
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
 from durable_queue._util.storage_faults import advice_on_fault, fault_of, with_cause
 from durable_queue.errors import QueueInUseError, QueueStateError, StorageError

@@ -10,7 +10,7 @@ from functools import cached_property
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._engine import notices
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._util.templates import Results
 from durable_queue.script._marks import RETURNED, ROOT_KEY, Identity, identity_in, mark_of
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import overload
 
-from durable_queue._engine.subscriptions import Subscription
+from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue.blocking import BlockingQueue, BlockingSubscription
 from durable_queue.events import QueueEvent
 from durable_queue.queue import DurableQueue

@@ -28,7 +28,7 @@ class Away(MemoryQueueStorage):
         await self.close()
 
 
-short_pauses = patch("durable_queue._engine.server_wait.PAUSE", 0.001)
+short_pauses = patch("durable_queue._engine.lifecycle.server_wait.PAUSE", 0.001)
 
 
 @pytest.mark.parametrize("kind", ["unreachable", "too_many_connections"])
@@ -58,7 +58,7 @@ def test_other_errors_and_other_queues_raise_at_once(make_queue, kind, standby):
 
 @short_pauses
 def test_the_wait_ends_although_the_clock_of_the_queue_stands_still(make_queue, monkeypatch):
-    monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 0.01)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PATIENCE", 0.01)
     queue = make_queue(storage := Away(1000), standby=True)
     with pytest.raises(StorageError, match="away"):
         queue.start()
@@ -69,8 +69,8 @@ def test_the_wait_ends_although_the_clock_of_the_queue_stands_still(make_queue, 
 @short_pauses
 def test_the_opening_and_the_lock_share_the_time_of_one_start(make_queue, monkeypatch):
     """The time stands still, so it is the sum of the pauses: ten for each start."""
-    monkeypatch.setattr("durable_queue._engine.server_wait.SystemQueueClock", FakeQueueClock)
-    monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 0.0095)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.SystemQueueClock", FakeQueueClock)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PATIENCE", 0.0095)
     queue = make_queue(storage := Away(6), standby=True)
     storage.acquire_consumer = acquire = AsyncMock(side_effect=StorageError("away", kind="unreachable"))
     for tries in 5, 11:
@@ -92,7 +92,7 @@ def test_the_opening_and_the_lock_share_the_time_of_one_start(make_queue, monkey
 def test_the_wait_can_be_ended(make_queue, monkeypatch, end, error):
     queue = make_queue(Away(1), standby=True)
     monkeypatch.setattr(
-        "durable_queue._engine.server_wait.ServerWait._pause_after", lambda *_: end(queue) or 0
+        "durable_queue._engine.lifecycle.server_wait.ServerWait._pause_after", lambda *_: end(queue) or 0
     )
     with pytest.raises(error):
         queue.start()
@@ -104,7 +104,7 @@ def test_the_start_tries_for_ten_seconds(make_queue, monkeypatch):
     """By a clock that gains a second with each try."""
     storage = Away(1000)
     seconds = SimpleNamespace(monotonic=lambda: storage.openings)
-    monkeypatch.setattr("durable_queue._engine.server_wait.SystemQueueClock", lambda: seconds)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.SystemQueueClock", lambda: seconds)
 
     with pytest.raises(StorageError, match="away"):
         make_queue(storage, standby=True).start()

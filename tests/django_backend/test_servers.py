@@ -106,7 +106,7 @@ def test_long_tasks_leave_the_pool_of_connections_to_the_requests(project):
 def test_a_site_that_boots_while_postgres_is_down_runs_its_tasks_later(project):
     """S31.4."""
     # Otherwise the queue's own patience would cover the outage.
-    project.configure("import durable_queue._engine.server_wait as wait; wait.PATIENCE = 0")
+    project.configure("import durable_queue._engine.lifecycle.server_wait as wait; wait.PATIENCE = 0")
     with Server() as postgres:
         project.use_postgres(postgres, "postgres")
         project.manage("migrate")

@@ -98,7 +98,7 @@ async def reschedule(side: Side, task_id: str, move: Move, extra_id: str, way: W
         await _expect_refusal(side, lambda queue: queue.reschedule(task_id, **options), way)
         return
     options = {"run_at": at} if move.is_run_at else {"delay": move.delay}
-    with patch("durable_queue._engine.calls.operations.urandom", lambda _: bytes.fromhex(extra_id)):
+    with patch("durable_queue._engine.methods.operations.urandom", lambda _: bytes.fromhex(extra_id)):
         await side.call(
             lambda queue: queue.reschedule(task_id, priority=move.priority, **options),
             lambda oracle: oracle.reschedule(task_id, at, move.priority, extra_id),

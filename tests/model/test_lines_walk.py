@@ -17,7 +17,7 @@ from durable_queue import (
     TaskStateError,
     task,
 )
-from durable_queue._core.lines import WaitingLines
+from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.testing import crash
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.queue.common import MINUTE, RUN, tries

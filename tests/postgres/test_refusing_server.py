@@ -3,7 +3,7 @@
 import pytest
 
 from durable_queue import BlockingQueue, RunState, StorageError, task
-from durable_queue._engine.server_wait import ServerWait
+from durable_queue._engine.lifecycle.server_wait import ServerWait
 from durable_queue.postgres import PostgresQueueStorage
 from tests.postgres.held import Held, running
 from tests.queue.common import assert_task
@@ -26,8 +26,8 @@ def database(postgres, schema):
 
 def before_pauses(monkeypatch, function):
     """Have a start show its error to a function before each pause."""
-    monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 60)
-    monkeypatch.setattr("durable_queue._engine.server_wait.PAUSE", 0.01)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PATIENCE", 60)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PAUSE", 0.01)
     pause_after = ServerWait._pause_after
 
     def watched(wait, error):

@@ -59,7 +59,7 @@ def stored(store):
 def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_resuming():
     unused = [
         "durable_queue._core.explaining",
-        "durable_queue._engine.calls.operations",
+        "durable_queue._engine.methods.operations",
         "durable_queue.script._resuming",
         "durable_queue.adaptive",
         "durable_queue.explanations",

@@ -25,7 +25,7 @@ from durable_queue._command.operate.output import warn
 from durable_queue._command.work import log
 from durable_queue._command.work.loading import ApplicationError, TargetError, load, resolve
 from durable_queue._command.work.log import logger
-from durable_queue._engine.faults import is_locked
+from durable_queue._engine.storage_faults import is_locked
 from durable_queue._operator.display import describe_duration
 from durable_queue.queue import engine_of
 from durable_queue.signals import BlockingStopping, Stopping

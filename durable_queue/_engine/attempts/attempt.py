@@ -79,7 +79,7 @@ from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
 from durable_queue._util.json_text import SCALARS

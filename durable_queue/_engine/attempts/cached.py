@@ -16,7 +16,7 @@ from durable_queue._engine.caching.by_value import add_entry, identify
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.templates import Results
 from durable_queue.outcomes import Completed, Outcome, Requeued
 from durable_queue.tasks import StoredTask

@@ -10,7 +10,7 @@ from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.notices import NO_RETRIES, keeps_stored_retries
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue._util.json_text import JsonText

@@ -20,9 +20,9 @@ from durable_queue._engine.attempts.running_step import RunningStep
 from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.faults import Faults
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.notices import Notice
+from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop

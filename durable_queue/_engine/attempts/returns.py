@@ -14,7 +14,7 @@ from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options
 from durable_queue._engine.notices import SPAWNS_ITSELF, output_is_unused
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util.checks import AUTOMATIC

@@ -11,10 +11,10 @@ from typing import Any, Protocol
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.faults import Faults
+from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.subscriptions import Subscription
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.storage_faults import Faults
 from durable_queue.clock import QueueClock
 from durable_queue.errors import QueueStateError
 from durable_queue.events import QueueEvent

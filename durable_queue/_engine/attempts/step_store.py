@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from durable_queue._engine.faults import Faults, is_locked
+from durable_queue._engine.storage_faults import Faults, is_locked
 from durable_queue._util.json_text import JsonText
 from durable_queue.storage import QueueStorage, StoredStep
 from durable_queue.tasks import StoredTask

@@ -20,8 +20,8 @@ from durable_queue._caching.entries import Result, entry_name, results_in, text_
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry

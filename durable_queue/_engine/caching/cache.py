@@ -29,11 +29,11 @@ from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
 from durable_queue._engine.caching.drift import Degree, Drift, Ran
 from durable_queue._engine.caching.equal_calls import AnyCall, Turns
 from durable_queue._engine.caching.reports import Reports
-from durable_queue._engine.faults import Faults
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.notices import Notice
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import Results

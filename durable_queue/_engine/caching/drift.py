@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from durable_queue._engine.caching import sentences
 from durable_queue._engine.caching.calls import CachedCall
 from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 
 if TYPE_CHECKING:
     from durable_queue._caching.code.changes import Changes

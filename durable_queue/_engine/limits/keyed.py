@@ -8,13 +8,13 @@ from datetime import datetime
 from heapq import nsmallest
 from typing import TYPE_CHECKING
 
-from durable_queue._core.lines import Waiter, WaitingLines
 from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
 from durable_queue._core.transitions import changed
+from durable_queue._core.waiting_lines import Waiter, WaitingLines
 from durable_queue._engine.limits.keys import find_key, key_of
 from durable_queue._engine.limits.limiter import ClaimLimits
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.task_type import NO_LIMIT
+from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import NO_LIMIT
 from durable_queue.clock import EPOCH
 from durable_queue.storage._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.tasks import StoredTask

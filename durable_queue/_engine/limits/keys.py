@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.task_type import BROKEN_KEY, TaskType
+from durable_queue._engine.registry.task_type import BROKEN_KEY, TaskType
 from durable_queue._util.templates import Results
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.tasks import StoredTask

@@ -14,8 +14,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microseconds
-from durable_queue._engine.registry import Registry
-from durable_queue._engine.task_type import NO_LIMIT, TaskType
+from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.gates import ManualGate
 from durable_queue.tasks import StoredTask

@@ -9,7 +9,7 @@ from datetime import timedelta
 from operator import eq
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from durable_queue._engine.task_type import NO_LIMIT, TaskType
+from durable_queue._engine.registry.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock
 from durable_queue.tasks import StoredTask
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
+from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.loop.timers import Timers
-from durable_queue._engine.notifier import Notifier
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.storage._boundary import StorageBoundary

@@ -12,7 +12,7 @@ from typing import Literal
 from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.notices import KEY_IS_CANCELLED
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue.tasks import StoredTask, TaskStatus
 
 MOST_CANCELS = 1000

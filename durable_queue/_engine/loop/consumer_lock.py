@@ -22,8 +22,8 @@ from __future__ import annotations
 import asyncio
 from enum import Enum
 
-from durable_queue._engine.faults import Faults
 from durable_queue._engine.loop.arrivals import Arrivals
+from durable_queue._engine.storage_faults import Faults
 from durable_queue.capabilities import StorageListener
 from durable_queue.errors import StorageClosedError
 from durable_queue.storage._boundary import StorageBoundary

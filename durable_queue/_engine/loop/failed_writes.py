@@ -27,12 +27,12 @@ from functools import partial
 from durable_queue._core.claims import HITS_PER_WRITE
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.faults import Faults
+from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.loop.batch import Batch, Batching
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
-from durable_queue._engine.notifier import Notifier
+from durable_queue._engine.storage_faults import Faults
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.errors import EncryptionError

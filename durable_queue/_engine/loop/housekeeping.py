@@ -8,20 +8,20 @@ from datetime import datetime
 
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
-from durable_queue._core.lines import WaitingLines
 from durable_queue._core.precedence import Precedence
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.recovery import replan_batch, review
 from durable_queue._core.reviving import revive_for
 from durable_queue._core.scheduling import TaskFactory, plan_next_runs
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.limits.keyed import KeyedReady
+from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.timers import HOUSEKEEPING_BATCH, Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
-from durable_queue._engine.outcome_settings import OutcomeSettings
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import QueueClock
 from durable_queue.errors import HandOffExpiredError, TaskParkedError

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import cattrs
 
-from durable_queue._core.lines import Waiter, WaitingLines
 from durable_queue._core.precedence import Precedence
 from durable_queue._core.ready_cache import ReadyCache
+from durable_queue._core.waiting_lines import Waiter, WaitingLines
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
@@ -24,7 +24,7 @@ from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting, encryption_layer
-from durable_queue._engine.faults import Faults
+from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.limits.keyed import KeyedReady
 from durable_queue._engine.limits.limiter import Limiter
@@ -36,15 +36,15 @@ from durable_queue._engine.loop.consumer_lock import ConsumerLockHandle
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.task_log import TaskLog
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
-from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.outcome_settings import OutcomeSettings
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
-from durable_queue._engine.task_log import TaskLog
+from durable_queue._engine.storage_faults import Faults
 from durable_queue.clock import QueueClock
 from durable_queue.storage import QueueStorage
 from durable_queue.storage._boundary import StorageBoundary

@@ -19,14 +19,14 @@ from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.limits.meter import Meter
+from durable_queue._engine.loop.task_log import log_not_interrupted
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notices import NOT_INTERRUPTED
-from durable_queue._engine.notifier import Notifier
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
-from durable_queue._engine.task_log import log_not_interrupted
 from durable_queue.clock import TimerHandle
 from durable_queue.tasks import StoredTask, TaskStatus
 

@@ -35,11 +35,11 @@ from typing import Any, TypeVar
 
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
-from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.blockage import Blockage
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.storage_faults import is_locked
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.changes import WriteConflictError
 from durable_queue.errors import (

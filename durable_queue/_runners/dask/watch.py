@@ -32,7 +32,7 @@ from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._engine.attempts.local import PatientReader
 from durable_queue._engine.attempts.references import ClusterReference
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner, RunnerHost
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._runners.dask.call import (
     ClusterCall,
     digest,

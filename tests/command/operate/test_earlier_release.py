@@ -45,7 +45,7 @@ if hasattr(mailbox, "QUERY_TIMEOUT"):
     mailbox.QUERY_TIMEOUT = 60
 else:
     try:
-        from durable_queue._engine.calls import dispatch
+        from durable_queue._engine.methods import dispatch
     except ImportError:
         from durable_queue._engine import dispatch
     dispatch.QUERY_SECONDS = dispatch.QUESTION_SECONDS = 60

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import RateLimit
-from durable_queue._engine.calls import standstill
+from durable_queue._engine.methods import standstill
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, SECOND, memory_only, pass_turns, run_all, tries
 from tests.queue.handlers import fail, succeed

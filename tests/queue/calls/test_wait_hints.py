@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import StorageError, TaskNotFoundError
-from durable_queue._engine.calls import waits
+from durable_queue._engine.methods import waits
 from durable_queue.testing import advance
 from tests.queue.common import HOUR, SECOND, memory_only, run_all
 from tests.queue.handlers import succeed

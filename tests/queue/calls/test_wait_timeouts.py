@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from durable_queue import TaskStatus
-from durable_queue._engine.calls import waits
+from durable_queue._engine.methods import waits
 from tests.queue.common import SECOND, run_all
 from tests.queue.handlers import succeed
 from tests.support import Work

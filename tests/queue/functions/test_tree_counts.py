@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import TaskContext, TaskNotFoundError, TaskStatus, task
-from durable_queue._engine.calls import tree_counts
+from durable_queue._engine.methods import tree_counts
 from durable_queue.queue import engine_of
 from durable_queue.testing import FakeQueueClock
 from tests.queue.common import HOUR, atomic_only, memory_only, pass_turns

@@ -54,7 +54,7 @@ async def test_one_of_several_wins_and_the_others_wait_on(make_queue, clock):
 
 async def test_the_start_of_a_standby_waits_for_the_server(make_queue, flaky, monkeypatch):
     """S19.1: in real time, and not for a server that refuses the login."""
-    monkeypatch.setattr("durable_queue._engine.server_wait.PAUSE", 0.001)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PAUSE", 0.001)
     queue = make_queue(storage=flaky, standby=True)
     flaky.fail("acquire_consumer", error=StorageError("wrong password", kind="login_refused"))
     with pytest.raises(StorageError, match="wrong password"):
@@ -67,8 +67,8 @@ async def test_the_start_of_a_standby_waits_for_the_server(make_queue, flaky, mo
 @pytest.mark.parametrize("end", ["stop", "close"])
 async def test_a_start_that_waits_for_the_server_can_be_ended(make_queue, flaky, monkeypatch, caplog, end):
     """S19.1: and no second start gets past it."""
-    monkeypatch.setattr("durable_queue._engine.server_wait.PAUSE", 0.02)
-    monkeypatch.setattr("durable_queue._engine.server_wait.PATIENCE", 3600)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PAUSE", 0.02)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.server_wait.PATIENCE", 3600)
     queue = make_queue(storage=flaky, standby=True)
     flaky.fail_until_cleared("acquire_consumer", error=StorageError("away", kind="unreachable"))
     starting = asyncio.create_task(queue.start())
@@ -194,7 +194,7 @@ async def test_a_standby_waits_a_moment_for_the_consumer_to_declare_its_schedule
 )
 async def test_a_standby_cannot_give_a_function_other_times(queue, standby, monkeypatch, wanted):
     """S19.3."""
-    monkeypatch.setattr("durable_queue._engine.calls.schedules.TRIES", 1)
+    monkeypatch.setattr("durable_queue._engine.methods.schedules.TRIES", 1)
     queue.register(Work, succeed)
     declared = {"name": "hourly", "task": lambda at: Work(), "every": HOUR}
     planned = await queue.schedule(**declared)

@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Any, ClassVar, Generic, TypeVar
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.calls.handoffs import HandOffs
-from durable_queue._engine.calls.queries import Queries
-from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
+from durable_queue._engine.methods.handoffs import HandOffs
+from durable_queue._engine.methods.queries import Queries
+from durable_queue._engine.methods.waits import Waits
 from durable_queue.storage import QueueStorage
 
 T = TypeVar("T")

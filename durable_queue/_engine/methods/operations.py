@@ -28,11 +28,11 @@ from durable_queue._core import (
 )
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.calls.operation_base import Operation, Query, Target
-from durable_queue._engine.calls.situation import explain_here
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
+from durable_queue._engine.methods.operation_base import Operation, Query, Target
+from durable_queue._engine.methods.situation import explain_here
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
 from durable_queue.errors import DecryptionError, TaskNotFoundError

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, TypeVar
 import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
-from durable_queue._engine.calls.operation_base import Operation, Query, Target
-from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
+from durable_queue._engine.methods.operation_base import Operation, Query, Target
+from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.errors import (
@@ -28,8 +28,8 @@ from durable_queue.health import ProgressReport
 from durable_queue.mailbox import Mailbox, Request, Stopwatch
 
 if TYPE_CHECKING:
-    from durable_queue._engine.calls.bodies import Bodies
-    from durable_queue._engine.calls.replies import Reply
+    from durable_queue._engine.methods.bodies import Bodies
+    from durable_queue._engine.methods.replies import Reply
 
 T = TypeVar("T")
 
@@ -91,7 +91,7 @@ class Dispatcher:
         self, operation: Operation[T], caller: Caller, request_id: str | None = None
     ) -> Awaitable[T | Operation[T]]:
         if operation.latest_wins and self._storage.consumer_mailbox is not None:
-            from durable_queue._engine.calls.open_requests import AfterOpenRequests
+            from durable_queue._engine.methods.open_requests import AfterOpenRequests
 
             caller = AfterOpenRequests(caller, self._target, self._take_within_transaction, request_id)
         return operation.run(self._target, caller)
@@ -106,7 +106,7 @@ class Dispatcher:
 
     async def ask(self, query: Query[T]) -> Reply[T]:
         """Return who else consumes the store, and its answer if that comes in time."""
-        from durable_queue._engine.calls.replies import Reply
+        from durable_queue._engine.methods.replies import Reply
 
         mailbox, consumer = self._storage.consumer_mailbox, None
         if mailbox is None or self._parts.lock.is_ours:
@@ -137,7 +137,7 @@ class Dispatcher:
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""
-        from durable_queue._engine.calls.operations import Progress
+        from durable_queue._engine.methods.operations import Progress
 
         reports = (await self.ask(Progress())).answer
         self._progress = reports or {}, Stopwatch(self._parts.clock)
@@ -159,7 +159,7 @@ class Dispatcher:
         return self._progress[0].get(task_id)
 
     async def _send(self, operation: Operation[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
-        from durable_queue._engine.calls.bodies import Bodies
+        from durable_queue._engine.methods.bodies import Bodies
 
         bodies = await self._writer.read(Bodies.for_caller(operation, self._parts.encrypting))
         asking = self._mailbox.ask(
@@ -247,14 +247,14 @@ class Dispatcher:
         return taken
 
     def _begin(self, taken: list[Request]) -> None:
-        from durable_queue._engine.calls.operations import OPERATIONS
+        from durable_queue._engine.methods.operations import OPERATIONS
 
         for request in taken:
             if self._status.is_started or not issubclass(OPERATIONS.get(request.verb, Operation), Query):
                 self._spawn(request.id, partial(self._carry_out, request.id))
 
     async def _carry_out(self, request_id: str) -> None:
-        from durable_queue._engine.calls.bodies import Bodies
+        from durable_queue._engine.methods.bodies import Bodies
 
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
             bodies = Bodies.for_consumer(request, self._parts.encrypting)

@@ -16,9 +16,9 @@ from typing import Any
 
 import attrs
 
-from durable_queue._engine.arguments import arguments_of, call_with
-from durable_queue._engine.migration import migrated
-from durable_queue._engine.task_type import TaskType
+from durable_queue._engine.registry.arguments import arguments_of, call_with
+from durable_queue._engine.registry.migration import migrated
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
 from durable_queue._util.signatures import BY_POSITION, POSITIONAL, UNWRAPPED, CallForm, Unwrapped
 from durable_queue._util.templates import Results, filled

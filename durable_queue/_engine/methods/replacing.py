@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 from durable_queue._core.admission import Draft
 from durable_queue._core.transitions import changed
-from durable_queue._engine.calls.dispatch import Dispatcher
-from durable_queue._engine.calls.enqueue import ids_of
-from durable_queue._engine.calls.operations import Replace
 from durable_queue._engine.drafting import Drafter, Drafting, Node
+from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.enqueue import ids_of
+from durable_queue._engine.methods.operations import Replace
 from durable_queue._util.checks import check_optional_delay
 
 

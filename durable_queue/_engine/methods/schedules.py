@@ -8,8 +8,8 @@ from datetime import timedelta
 from durable_queue._core import scheduling
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.calls.dispatch import Dispatcher
 from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue.errors import QueueInUseError
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask

@@ -19,7 +19,7 @@ from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
-    from durable_queue._engine.calls.replies import Reply
+    from durable_queue._engine.methods.replies import Reply
 
 
 class Queries:

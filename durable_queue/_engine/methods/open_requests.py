@@ -16,11 +16,11 @@ from itertools import takewhile
 from typing import TypeVar
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.calls.bodies import Bodies
-from durable_queue._engine.calls.operation_base import Operation, Query, Target
-from durable_queue._engine.calls.operations import OPERATIONS
-from durable_queue._engine.faults import is_locked
 from durable_queue._engine.loop.writer import Caller
+from durable_queue._engine.methods.bodies import Bodies
+from durable_queue._engine.methods.operation_base import Operation, Query, Target
+from durable_queue._engine.methods.operations import OPERATIONS
+from durable_queue._engine.storage_faults import is_locked
 from durable_queue.errors import EncryptionError
 from durable_queue.mailbox import Request
 

@@ -13,12 +13,12 @@ import attrs
 from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.calls.operation_base import Target
-from durable_queue._engine.calls.replies import Reply
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
 from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.methods.operation_base import Target
+from durable_queue._engine.methods.replies import Reply
 from durable_queue.clock import later
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
 from durable_queue.tasks import StoredTask, TaskFailure

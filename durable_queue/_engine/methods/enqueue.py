@@ -15,7 +15,7 @@ from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.notices import KEY_HAS_OTHER_ARGUMENTS, key_has_other_function
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue._options.enqueue import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
 from durable_queue._util.json_text import Unordered

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
-from durable_queue._engine.faults import Faults
+from durable_queue._engine.storage_faults import Faults
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.errors import EncryptionError, QueueInUseError, StorageClosedError
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox

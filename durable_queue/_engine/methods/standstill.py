@@ -6,10 +6,10 @@ import asyncio
 from contextlib import suppress
 from datetime import datetime
 
-from durable_queue._engine.calls.hints import awaited_tasks
+from durable_queue._engine.events.notifier import Waiter
 from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.methods.hints import awaited_tasks
 from durable_queue._engine.notices import CLOCK_STANDS_STILL
-from durable_queue._engine.notifier import Waiter
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask
 
 PATIENCE = 5.0

@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Any
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.subscriptions import Subscription
+from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import QueueClosedError, TaskNotFoundError

@@ -6,9 +6,9 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from datetime import timedelta
 from operator import attrgetter
 
-from durable_queue._engine.calls.waits import Waits
+from durable_queue._engine.events.notifier import StreamWaiter
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notifier import StreamWaiter
+from durable_queue._engine.methods.waits import Waits
 from durable_queue._util.frames import without_our_frames
 from durable_queue._util.loops import call_in
 from durable_queue.clock import QueueClock

@@ -10,13 +10,13 @@ from typing import Any, TypeVar
 
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
-from durable_queue._engine.calls.hints import deletion_hint, hold_hint
-from durable_queue._engine.calls.standstill import StandstillWatch
-from durable_queue._engine.faults import is_locked
+from durable_queue._engine.events.notifier import Waiter
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notifier import Waiter
+from durable_queue._engine.methods.hints import deletion_hint, hold_hint
+from durable_queue._engine.methods.standstill import StandstillWatch
+from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.pause import Pause
 from durable_queue.clock import FakeQueueClock, within
 from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError

@@ -16,10 +16,10 @@ import attrs
 import durable_queue
 from durable_queue._core.failures import leaves_of
 from durable_queue._engine import notices
-from durable_queue._engine.arguments import Passing, taking_arguments
-from durable_queue._engine.migration import Migrate, migrated
 from durable_queue._engine.notices import Notices
-from durable_queue._engine.reported import check_reported
+from durable_queue._engine.registry.arguments import Passing, taking_arguments
+from durable_queue._engine.registry.migration import Migrate, migrated
+from durable_queue._engine.registry.reported_results import check_reported
 from durable_queue._options.register import FIRST_VERSION, Caching
 from durable_queue._options.register import ErrorGates as ErrorGates
 from durable_queue._util import json_text

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from durable_queue._core.failures import has_contents, traceback_of
-from durable_queue._engine.registry import Registry
+from durable_queue._engine.registry.registry import Registry
 from durable_queue.tasks import StoredTask, kind_of
 
 logger = logging.getLogger("durable_queue")

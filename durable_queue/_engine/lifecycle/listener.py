@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from durable_queue._engine.calls.dispatch import Dispatcher
-from durable_queue._engine.calls.waits import Waits
 from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.waits import Waits
 from durable_queue._util.loops import call_in
 from durable_queue.capabilities import ExternalChanges, StorageListener
 

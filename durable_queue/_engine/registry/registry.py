@@ -13,9 +13,9 @@ import cattrs
 
 from durable_queue._core.failures import no_handler
 from durable_queue._engine.notices import Notices, has_several_forms
-from durable_queue._engine.readings import WrappedType, type_of_function
-from durable_queue._engine.task_type import TaskType, returns_of_maker
-from durable_queue._engine.unknown import why_unknown
+from durable_queue._engine.registry.task_type import TaskType, returns_of_maker
+from durable_queue._engine.registry.unknown_types import why_unknown
+from durable_queue._engine.registry.wrappers import WrappedType, type_of_function
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     check_name,

@@ -14,9 +14,9 @@ import attrs
 import cattrs
 
 from durable_queue._core.failures import has_contents
-from durable_queue._engine.calls.operation_base import Operation, Query
-from durable_queue._engine.calls.operations import OPERATIONS
 from durable_queue._engine.encrypting import Encrypting
+from durable_queue._engine.methods.operation_base import Operation, Query
+from durable_queue._engine.methods.operations import OPERATIONS
 from durable_queue._util import envelope
 from durable_queue._util.error_json import error_from_json, error_to_json
 from durable_queue.capabilities import Request

@@ -36,20 +36,20 @@ from functools import partial
 
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
-from durable_queue._engine.binding import Binding
-from durable_queue._engine.calls.dispatch import Dispatcher
-from durable_queue._engine.calls.waits import Waits
-from durable_queue._engine.exits import note_left_running
-from durable_queue._engine.listener import ConsumerListener
+from durable_queue._engine.lifecycle.binding import Binding
+from durable_queue._engine.lifecycle.exits import note_left_running
+from durable_queue._engine.lifecycle.listener import ConsumerListener
+from durable_queue._engine.lifecycle.recovering import recover
+from durable_queue._engine.lifecycle.server_wait import ServerWait
+from durable_queue._engine.lifecycle.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.loop.consumer_lock import LockState
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.recovering import recover
+from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.run_status import Move, Phase
-from durable_queue._engine.server_wait import ServerWait
-from durable_queue._engine.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._util.storage_faults import name_with_cause
 from durable_queue.clock import TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
