@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from durable_queue._caching.entries import Result
+from durable_queue._caching.states import State
 from durable_queue._caching.watch import folder_of, states_of_files_among
-from durable_queue._engine.caching.calls import CachedCall
 
 
-def with_files_by_role(result: Result, call: CachedCall, in_result: Collection[str]) -> Result:
-    """Split the one list of files that a result of 0.4.0 has, given the paths in its value."""
+def with_files_by_role(result: Result, in_arguments: Collection[str], in_result: Collection[str]) -> Result:
+    """Split the one list of files that a result of 0.4.0 has, given the paths in its arguments and in its value."""
     files = result.given_files
-    own = {*in_result, *call.paths}
+    own = {*in_result, *in_arguments}
     return result._replace(
         given_files=[state for state in files if state.path in own and state.path not in in_result],
         returned_files=[state for state in files if state.path in in_result],
@@ -20,9 +20,8 @@ def with_files_by_role(result: Result, call: CachedCall, in_result: Collection[s
     )
 
 
-def upgraded(result: Result, call: CachedCall) -> Result:
+def upgraded(result: Result, state: State) -> Result:
     """Return a result of 0.4.0 as it is stored once a call has taken it. It may block as long as a disk does."""
-    state = call.state
     if not state.has_code_of(result):
         # Only ``cache="arguments"`` takes it, and its code stays unknown.
         return result._replace(inputs=state.inputs)

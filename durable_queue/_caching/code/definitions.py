@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
@@ -15,7 +15,7 @@ from typing import Any
 from durable_queue._caching.code.instructions import steps_of
 from durable_queue._caching.code.labels import LongLabel
 from durable_queue._caching.code.scope import Scope
-from durable_queue._caching.code.variables import Variable, variables_as_in_0_4_0, variables_of
+from durable_queue._caching.code.variables import Variable, variables_of
 from durable_queue._caching.objects import (
     attributes_of,
     body_of,
@@ -27,6 +27,7 @@ from durable_queue._caching.objects import (
     module_of_function,
     name_of,
 )
+from durable_queue._compat.modules import NAMES_IN_DIGESTS
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
@@ -51,22 +52,19 @@ def describe_code(code: CodeType) -> Description:
 def describe_function(function: FunctionType, scope: Scope) -> Description:
     """Describe a function, without the values that `named_parts_of` gives."""
     code = function.__code__
-    read = tuple(variables_as_in_0_4_0(function, scope)) if scope.as_in_0_4_0 else ()
     if not scope.has_function(function):
-        marks = tuple(vars(function).get(name) for name in ("__wrapped__", "bind"))
-        return f"function {_library(module_of_function(function), scope)} {code.co_qualname}", (*marks, *read)
-    if _is_hash_of_attrs(code):
+        return f"function {_library(module_of_function(function))} {code.co_qualname}", marks_of(function)
+    if is_hash_of_attrs(code):
         return "hash of attrs", ()
     defaults: tuple[object, ...] = (function.__defaults__, tuple((function.__kwdefaults__ or {}).items()))
-    if function in scope.layers and not scope.as_in_0_4_0:
+    if function in scope.layers:
         defaults = ()
     return f"function {function.__qualname__}", (
         code,
         function.__doc__,
         *defaults,
         tuple(vars(function).items()),
-        _annotations_of(function, function.__globals__, scope),
-        *read,
+        annotations_of(function, [function.__globals__], scope),
     )
 
 
@@ -74,22 +72,22 @@ def describe_class(kind: type, scope: Scope) -> Description:
     """Describe a class, without the values that `named_parts_of` gives. The order of the methods does not count."""
     module, name = module_of(kind), name_of(kind)
     if module not in scope:
-        return f"class {_library(module, scope)} {name}", ()
-    members = tuple(member for member in _members_of(kind) if scope.as_in_0_4_0 or member[0].endswith("_"))
-    annotations = _annotations_of(kind, attributes_of(sys.modules.get(module)), scope)
+        return f"class {_library(module)} {name}", ()
+    members = tuple(member for member in members_of(kind) if member[0].endswith("_"))
+    annotations = annotations_of(kind, [attributes_of(sys.modules.get(module))], scope)
     return f"class {name}", (type(kind), lineage_of(kind)[1:], annotations, members)
 
 
 def named_parts_of(definition: Any, scope: Scope) -> Iterator[Variable]:
     """Yield what a function reads, or the members of a class. A difference in one of these is told by its name."""
     if type(definition) is not FunctionType:
-        for key, value in _members_of(definition):
+        for key, value in members_of(definition):
             if not key.endswith("_"):
                 words = (name_of(definition).rpartition(".")[2], key)
                 yield Variable(words, value, read_again=partial(inherited, definition, key))
     elif not scope.has_function(definition):
         yield from (Variable((), variable.value) for variable in variables_of(definition, scope))
-    elif not _is_hash_of_attrs(definition.__code__):
+    elif not is_hash_of_attrs(definition.__code__):
         yield from variables_of(definition, scope)
         if definition in scope.layers:
             yield from (default_of(name, value) for name, value in _defaults_of(definition).items())
@@ -106,13 +104,23 @@ def named_in(annotation: object, modules: Iterable[Mapping[str, Any]]) -> tuple[
     return tuple(imported(names[word]) for word in words for names in modules if word in names)
 
 
-def _library(module: str, scope: Scope) -> str:
+def marks_of(function: FunctionType) -> tuple[object, ...]:
+    """Return what a library's wrapper has of the user's function: the function itself, and its `bind`."""
+    return tuple(vars(function).get(name) for name in ("__wrapped__", "bind"))
+
+
+def name_in_digests(module: str) -> str:
+    """Return the name of a module as digests have it. A module of ours keeps that name when it moves."""
+    return NAMES_IN_DIGESTS.get(module, module)
+
+
+def _library(module: str) -> str:
     """Leave out the module within a package, since a new version may move a class, as Python 3.13 has moved `Path`."""
-    return module if scope.as_in_0_4_0 else module.partition("._")[0]
+    return name_in_digests(module).partition("._")[0]
 
 
-def _is_hash_of_attrs(code: CodeType) -> bool:
-    """One constant of this method is the hash of a string, which differs in each process."""
+def is_hash_of_attrs(code: CodeType) -> bool:
+    """Whether this is a `__hash__` that attrs has generated. One of its constants differs in each process."""
     return code.co_name == "__hash__" and code.co_filename.startswith("<attrs generated")
 
 
@@ -122,7 +130,8 @@ def _defaults_of(function: FunctionType) -> dict[str, object]:
     return dict(pairs) | (function.__kwdefaults__ or {})
 
 
-def _members_of(kind: type) -> list[tuple[str, Any]]:
+def members_of(kind: type) -> list[tuple[str, Any]]:
+    """Return the names and values in the body of a class, sorted, without what Python derives from them."""
     body = {key: value for key, value in body_of(kind).items() if not re.fullmatch(_BOOKKEEPING, key)}
     name = name_of(kind).rpartition(".")[2]
     if "__dataclass_fields__" in body and str(body["__doc__"]).startswith(f"{name}("):
@@ -131,7 +140,8 @@ def _members_of(kind: type) -> list[tuple[str, Any]]:
     return [(key, body[key]) for key in sorted(body)]
 
 
-def _annotations_of(owner: Any, module: Mapping[str, Any], scope: Scope) -> tuple[Any, ...]:
+def annotations_of(owner: Any, modules: Collection[Mapping[str, Any]], scope: Scope) -> tuple[Any, ...]:
+    """Return each annotation of a function or a class, with the globals of `modules` that it names."""
     if sys.version_info >= (3, 14):
         try:
             annotations = get_annotations(owner, format=Format.FORWARDREF)
@@ -142,7 +152,6 @@ def _annotations_of(owner: Any, module: Mapping[str, Any], scope: Scope) -> tupl
             body_of(owner).get("__annotations__", {}) if is_a(owner, type) else owner.__annotations__
         )
     items = annotations.items() if is_a(annotations, dict) else ()
-    modules = list(scope.homes.values()) if scope.as_in_0_4_0 else [module]
     return tuple(
         (name, annotation, named_in(annotation, modules))
         for name, annotation in items

@@ -34,7 +34,6 @@ class Scope:
 
     Args:
         root: the function with its decorators, or the class.
-        as_in_0_4_0: whether to see only what release 0.4.0 saw, for comparing with the digests that it has stored.
         with_results: whether the return annotations of functions count.
 
     Attributes:
@@ -42,10 +41,13 @@ class Scope:
         layers: the function and the functions that its decorators have wrapped around it.
         instance: the instance of a method, or the object that is called; otherwise None.
         has_bytecode: False if the function was compiled to machine code.
+        as_in_0_4_0: True only for the subclass in `compat`.
     """
 
-    def __init__(self, root: object, *, as_in_0_4_0: bool = False, with_results: bool = True) -> None:
-        self.as_in_0_4_0, self.with_results = as_in_0_4_0, with_results
+    as_in_0_4_0 = False
+
+    def __init__(self, root: object, *, with_results: bool = True) -> None:
+        self.with_results = with_results
         self.homes: dict[str, Mapping[str, Any]] = {}
         self.layers: list[FunctionType] = []
         self.instance: object = None
@@ -80,11 +82,11 @@ class Scope:
         files = [spec.origin] if spec and spec.origin else [f"{place}/__init__.py" for place in places]
         return any(self._has(package, file) for file in files)
 
-    def _has(self, module: str, file: object) -> bool:
+    def _has(self, module: str, file: object, /) -> bool:
         if module in self.homes:
             return True
         package = module.partition(".")[0]
-        if self.as_in_0_4_0 or package in _OUR_PACKAGES:
+        if package in _OUR_PACKAGES:
             return False
         # A frozen program has its libraries in the same folder as its own modules.
         return package in self._packages or (not getattr(sys, "frozen", False) and _is_of_user(module, file))

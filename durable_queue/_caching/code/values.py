@@ -1,7 +1,6 @@
 """Describes a value for a digest: plain data by its content, and other objects, such as a lock, by their class.
 
-If a release described a value differently, the cached calls that depend on it would run again after the upgrade. So
-with `Scope.as_in_0_4_0`, a description leaves out whatever release 0.4.0 did not look at.
+If a release described a value differently, the cached calls that depend on it would run again after the upgrade.
 """
 
 from __future__ import annotations
@@ -97,6 +96,9 @@ class Describer:
         order: a key for the members of a set that is the same in every process.
     """
 
+    _mappings: tuple[type, ...] = (OrderedDict, dict, MappingProxyType, *FROZEN_DICT)
+    _builtin_methods: tuple[type, ...] = (MethodDescriptorType, WrapperDescriptorType)
+
     def __init__(self, scope: Scope, order: Callable[[object], bytes]) -> None:
         self._scope = scope
         self._order = order
@@ -107,7 +109,6 @@ class Describer:
         self._arrays = loaded("numpy.ndarray", "numpy.generic")
         self._dtypes = loaded("numpy.dtype")
         self._tables = loaded("pandas.DataFrame", "pandas.Series")
-        self._mappings = (OrderedDict, dict, MappingProxyType, *(() if scope.as_in_0_4_0 else FROZEN_DICT))
         self._buffers = (bytes, bytearray, memoryview, *loaded("array.array"))
         aliases = (GenericAlias, UnionType, *loaded("typing._BaseGenericAlias"))
         # Arrays and tables are listed, so that `is_opaque` does not copy their contents.
@@ -156,8 +157,6 @@ class Describer:
         return has_hidden_state(kind) or not (self._is_record(kind) or self._are_settings(attributes))
 
     def _version_of(self, declaration: Declaration) -> object:
-        if self._scope.as_in_0_4_0:
-            return declaration.options.get("version")
         # The version of the cached function itself is compared apart from its code.
         is_own = any(declaration.function is layer for layer in self._scope.layers)
         return None if is_own else declaration.options.get("version", 1)
@@ -194,7 +193,7 @@ class Describer:
             return "pattern", (value.pattern, value.flags)
         if is_a(value, (BuiltinFunctionType, MethodWrapperType)):
             return value.__qualname__, (getattr(value, "__module__", None), value.__self__)
-        if is_a(value, (MethodDescriptorType, WrapperDescriptorType)) and not self._scope.as_in_0_4_0:
+        if is_a(value, self._builtin_methods):
             return value.__qualname__, ()
         for base in lineage_of(type(value)):
             if base in self._shown:
@@ -227,10 +226,7 @@ class Describer:
                 for name in attributes
                 if name not in _NO_DATA and not self._is_lazy_client(kind, name, attributes[name])
             ]
-        elif _is_wrapper(value, attributes) or (
-            callable(value)
-            and (self._scope.as_in_0_4_0 or has_hidden_state(kind) or not self._are_settings(attributes))
-        ):
+        elif _is_wrapper(value, attributes) or self._counts_as_function(value, attributes):
             names = [
                 name
                 for name, held in attributes.items()
@@ -242,18 +238,17 @@ class Describer:
             names = list(attributes) if self._are_settings(attributes) else []
         return tuple((name, attributes[name]) for name in names)
 
-    def _is_lazy_client(self, kind: type, name: str, value: object) -> bool:
+    def _counts_as_function(self, value: object, attributes: dict[str, Any], /) -> bool:
+        """Whether an object is callable, and holds more than plain data. Only the functions in it count then."""
+        return callable(value) and (has_hidden_state(type(value)) or not self._are_settings(attributes))
+
+    def _is_lazy_client(self, kind: type, name: str, value: object, /) -> bool:
         """Whether a `cached_property` has made a client or the like, which is there only after its first use."""
-        return (
-            not self._scope.as_in_0_4_0
-            and is_a(inherited(kind, name), cached_property)
-            and self.is_opaque(value)
-        )
+        return is_a(inherited(kind, name), cached_property) and self.is_opaque(value)
 
     def _are_settings(self, attributes: dict[str, Any]) -> bool:
         """Whether an object of a library holds nothing but plain data, as a filter of Pillow or a linear model does."""
-        arrays = () if self._scope.as_in_0_4_0 else self._arrays
-        return all(_is_setting(value) or is_a(value, arrays) for value in attributes.values())
+        return all(is_setting(value) or is_a(value, self._arrays) for value in attributes.values())
 
     def _is_record(self, kind: type) -> bool:
         return (
@@ -289,7 +284,8 @@ def _is_wrapper(value: object, attributes: dict[str, Any]) -> bool:
     return (callable(value) and "__wrapped__" in attributes) or inherited(type(value), "__get__") is not None
 
 
-def _is_setting(value: Any) -> bool:
+def is_setting(value: Any) -> bool:
+    """Whether a value is a path, a scalar, or a list or tuple of scalars."""
     return is_a(value, PurePath) or _are_scalars(tuple(value) if type(value) in (tuple, list) else (value,))
 
 

@@ -62,15 +62,15 @@ class Variable(NamedTuple):
 def variables_of(function: FunctionType, scope: Scope) -> Iterator[Variable]:
     """Yield what a function reads. Of a library's function only the closure counts, where a decorator keeps ours."""
     values = []
-    for use, variable in _reads_of(function, scope):
+    for use, variable in reads_of(function, scope):
         if variable is None:
-            found = _all_globals_of(function, scope)
+            found = all_globals_of(function, scope)
             yield from (Variable((name,), imported(value)) for name, value in found)
         else:
             values.append(variable.value)
             # What a decorator calls the function in its closure says nothing to the user.
             yield variable if use.is_global or not callable(variable.value) else Variable((), variable.value)
-    for name in _names_in_environment(function, scope, values) or ():
+    for name in names_in_environment(function, scope, values) or ():
         yield _of_environment(name)
 
 
@@ -90,22 +90,7 @@ def _of_environment(name: str) -> Variable:
     return Variable((name,), os.environ.get(name), read_again=partial(os.environ.get, name))
 
 
-def variables_as_in_0_4_0(function: FunctionType, scope: Scope) -> Iterator[object]:
-    """Yield the same in the form that the digests of that release have."""
-    values = []
-    for use, variable in _reads_of(function, scope):
-        if variable is None:
-            yield _all_globals_of(function, scope)
-            continue
-        whole, value = _look_up(function, use), variable.value
-        is_setting_of_module = is_a(whole, ModuleType) and not (callable(value) or is_a(value, ModuleType))
-        values.append((whole, value) if is_setting_of_module else value)
-        yield use.name, values[-1]
-    if (names := _names_in_environment(function, scope, values)) is not None:
-        yield tuple((name, os.environ[name]) for name in names)
-
-
-def _reads_of(function: FunctionType, scope: Scope) -> Iterator[tuple[Use, Variable | None]]:
+def reads_of(function: FunctionType, scope: Scope) -> Iterator[tuple[Use, Variable | None]]:
     """Yield each use with what it reads. None stands for all globals, because ``globals()`` may mean any."""
     cells, with_globals = cells_of(function), scope.has_function(function)
     if not cells and not with_globals:
@@ -118,7 +103,8 @@ def _reads_of(function: FunctionType, scope: Scope) -> Iterator[tuple[Use, Varia
             yield use, None
 
 
-def _look_up(function: FunctionType, use: Use) -> object:
+def look_up(function: FunctionType, use: Use) -> object:
+    """Return the whole value of the global or the closure variable that a use names."""
     if not use.is_global:
         return cells_of(function).get(use.name)
     if use.name == "__name__":
@@ -126,12 +112,13 @@ def _look_up(function: FunctionType, use: Use) -> object:
     return imported(function.__globals__.get(use.name))
 
 
-def _all_globals_of(function: FunctionType, scope: Scope) -> tuple[tuple[str, object], ...]:
+def all_globals_of(function: FunctionType, scope: Scope) -> tuple[tuple[str, object], ...]:
+    """Return the names and values of all globals of a function; none if its code does not count."""
     found = dict(function.__globals__) if scope.has_function(function) else {}
     return tuple((name, found[name]) for name in sorted(found) if not name.startswith("__"))
 
 
-def _names_in_environment(function: FunctionType, scope: Scope, values: list[object]) -> list[str] | None:
+def names_in_environment(function: FunctionType, scope: Scope, values: list[object]) -> list[str] | None:
     """Return the variables of the environment that a function may mean; None if it does not use the environment."""
     words = set(words_of(function.__code__)) if scope.has_function(function) else set()
     if not words & _USE_ENVIRONMENT:
@@ -145,7 +132,7 @@ def _read(function: FunctionType, use: Use, scope: Scope) -> Variable:
 
     ``options.size`` and ``options["size"]`` see one option, so another flag on the command line repeats nothing.
     """
-    value: Any = _look_up(function, use)
+    value: Any = look_up(function, use)
     words, rest, key = [use.name], list(use.attributes), None
     library = value if scope.as_in_0_4_0 and is_a(value, ModuleType) else None
     while rest:

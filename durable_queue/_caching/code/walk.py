@@ -29,9 +29,11 @@ class Walk:
         seed: what each digest begins with.
     """
 
+    _describer_class = Describer
+
     def __init__(self, scope: Scope, seed: bytes = b"") -> None:
         self.scope = scope
-        self.describer = Describer(scope, self._order)
+        self.describer = self._describer_class(scope, self._order)
         self._seed = seed
         self._depth_of_sets = 0
 

@@ -399,7 +399,7 @@ class Cache:
         if result.returned_files or result.global_files or not result.given_files:
             return result
         with suppress(Exception):
-            return with_files_by_role(result, call, paths_in(self._value_of(call, result)))
+            return with_files_by_role(result, call.paths, paths_in(self._value_of(call, result)))
         return result
 
     async def _find(self, calls: Sequence[CachedCall]) -> list[_Hit | None]:
@@ -411,7 +411,7 @@ class Cache:
                 if not (fitting := call.state.fitting(call.results)):
                     return [*found, None]
                 best = fitting[0]
-                found.append(_Hit(best, upgraded(best, call) if best.has_form_of_0_4_0 else best))
+                found.append(_Hit(best, upgraded(best, call.state) if best.has_form_of_0_4_0 else best))
             return found
 
         return await self._in_thread(look, if_=any(map(_may_have_files, calls)))
