@@ -4,7 +4,7 @@ A digest of the cache names the module of each class that a function reaches. A 
 may hold pickled calls and outcomes during an upgrade.
 """
 
-NAMES_IN_DIGESTS = {
+FORMER_NAMES = {
     "durable_queue._engine.events.subscriptions": "durable_queue._engine.subscriptions",
     "durable_queue._engine.registry.arguments": "durable_queue._engine.arguments",
     "durable_queue._options.enqueue": "durable_queue._options",
@@ -21,7 +21,7 @@ NAMES_IN_DIGESTS = {
 """By the present name of a module, its name in releases 0.4.0 and 0.5.0. Digests go on using that name."""
 
 PRESENT_NAMES = {
-    **{former: present for present, former in NAMES_IN_DIGESTS.items()},
+    **{former: present for present, former in FORMER_NAMES.items()},
     "durable_queue._engine.cluster_call": "durable_queue._runners.dask.call",
     "durable_queue._engine.remote": "durable_queue._runners.remote",
 }

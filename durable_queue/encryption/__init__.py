@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import sys
 from collections.abc import Iterable
 
 try:
@@ -13,10 +14,14 @@ except ImportError as error:
         'encryption needs the package cryptography; in a clone of durable-queue, run: pip install ".[encryption]"'
     ) from error
 
+from durable_queue._compat.modules import FORMER_NAMES
 from durable_queue._util.key_text import KEY_BYTES, read_keys
 from durable_queue.encryption._cipher import Cipher
 
 __all__ = ["Keys", "cipher_of", "new_key"]
+
+# `Keys` that an earlier release has pickled name this package first, and then the former module of their cipher.
+sys.modules[FORMER_NAMES[Cipher.__module__]] = sys.modules[Cipher.__module__]
 
 _WHICH_KEYS = (
     "give the keys of the queue, newest first; if it is not encrypted yet, durable_queue.encryption.new_key() "

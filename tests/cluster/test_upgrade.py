@@ -9,6 +9,8 @@ from durable_queue._runners.dask.call import unpack_outcome
 from durable_queue._runners.remote import RemoteError
 from tests.cluster.conftest import connect
 from tests.cluster.jobs import Job
+from tests.compat.releases import output_of
+from tests.sqlite.earlier_program import archive_of
 
 
 def test_an_error_that_names_the_earlier_module_keeps_its_class_and_text():
@@ -38,3 +40,34 @@ async def test_the_scheduler_imports_nothing_of_the_queue(make, cluster, tmp_pat
 
     async with connect(cluster) as client:
         assert await client.run_on_scheduler(imported) == []
+
+
+async def test_an_updated_worker_runs_a_call_of_0_5_0(cluster, tmp_path):
+    """The call has arguments, a task method of a script, a trace and a key."""
+    write = """
+import sys
+from datetime import UTC, datetime
+from opentelemetry.trace import INVALID_SPAN
+from durable_queue import StoredTask, task
+from durable_queue._engine.arguments import Arguments
+from durable_queue._runners.dask.call import ClusterCall, pack_call
+from durable_queue._telemetry.current_span import CurrentSpan
+from durable_queue.encryption import Keys, cipher_of, new_key
+
+class Tool:
+    @task
+    def double(self, number: int) -> int:
+        return 2 * number
+
+record = StoredTask(id="a", type="double", created_at=datetime.now(UTC), payload={})
+cipher = cipher_of(Keys([new_key()])).for_marker("double", "a")
+arguments = Arguments({"number": 21}, (21,), {})
+call = ClusterCall(Tool().double, arguments, record, {}, None, "topic", None, [CurrentSpan(INVALID_SPAN)], cipher)
+sys.stdout.buffer.write(pack_call(call))
+"""
+    data = output_of(write, archive_of("75df17a1", tmp_path), tmp_path)
+
+    async with connect(cluster) as client:
+        outcome = await client.submit(pickle.loads, data)
+
+    assert unpack_outcome(outcome) == (42, None)

@@ -32,3 +32,10 @@ def run_program(program, release, store, keys, *commands, meanwhile=None):
     library, *answers = map(json.loads, output.splitlines())
     assert Path(library).parents[1] == release
     return dict(zip(commands, answers, strict=True))
+
+
+def output_of(program, release, folder, given=b""):
+    """Return the bytes that the text of a program prints with a release."""
+    environment = os.environ | {"PYTHONPATH": str(release)}
+    command = [sys.executable, "-c", program]
+    return subprocess.check_output(command, cwd=folder, env=environment, input=given)

@@ -27,7 +27,7 @@ from durable_queue._caching.objects import (
     module_of_function,
     name_of,
 )
-from durable_queue._compat.modules import NAMES_IN_DIGESTS
+from durable_queue._compat.modules import FORMER_NAMES
 
 if sys.version_info >= (3, 14):
     from annotationlib import Format, get_annotations
@@ -111,7 +111,7 @@ def marks_of(function: FunctionType) -> tuple[object, ...]:
 
 def name_in_digests(module: str) -> str:
     """Return the name of a module as digests have it. A module of ours keeps that name when it moves."""
-    return NAMES_IN_DIGESTS.get(module, module)
+    return FORMER_NAMES.get(module, module)
 
 
 def _library(module: str) -> str:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 import cloudpickle
 from distributed import Reschedule, get_worker
 
+from durable_queue._compat.modules import PRESENT_NAMES
 from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._runners.importing import importable
 from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
@@ -28,12 +29,6 @@ Progress = tuple[float, str | None]
 
 REPORT_EVERY = 0.2
 """Seconds between two reports of a running call, and between its checks for cancellation."""
-
-_MOVED_MODULES = {
-    "durable_queue._engine.cluster_call": "durable_queue._runners.dask.call",
-    "durable_queue._engine.remote": "durable_queue._runners.remote",
-}
-"""The modules that the pickled outcomes of an earlier release may name, and where they are now."""
 
 
 def digest(*parts: object) -> str:
@@ -74,14 +69,14 @@ def _script_class(name: str, copy: bytes) -> Any:
         return pkgutil.resolve_name(f"__main__:{name}")
     except (AttributeError, ValueError):
         # The class is local, or the consumer is another script by now.
-        return cloudpickle.loads(copy)
+        return _Unpickler(io.BytesIO(copy)).load()
 
 
-class _OutcomeUnpickler(pickle.Unpickler):
-    """Also reads the outcomes that a cluster holds from an earlier release."""
+class _Unpickler(pickle.Unpickler):
+    """Also reads the calls and outcomes that a cluster holds from an earlier release."""
 
     def find_class(self, module: str, name: str) -> Any:
-        return super().find_class(_MOVED_MODULES.get(module, module), name)
+        return super().find_class(PRESENT_NAMES.get(module, module), name)
 
 
 def _pack_outcome(value: object) -> bytes:
@@ -94,7 +89,7 @@ def unpack_outcome(outcome: tuple[bytes, Progress | None] | bytes) -> tuple[Any,
     # A cluster may hold the outcome of an earlier release, which had no progress.
     data, progress = outcome if isinstance(outcome, (tuple, list)) else (outcome, None)
     with suppress(Exception):
-        return _OutcomeUnpickler(io.BytesIO(data)).load(), progress
+        return _Unpickler(io.BytesIO(data)).load(), progress
     return UnpicklableResult(), progress
 
 
@@ -133,7 +128,7 @@ class _RunOnLoad:
 def run_call(data: bytes) -> tuple[bytes, Progress | None]:
     """Run a packed `ClusterCall`; return its packed outcome and its last progress."""
     try:
-        call = cloudpickle.loads(data)
+        call = _Unpickler(io.BytesIO(data)).load()
     except Exception as error:  # noqa: BLE001 - usually a module that the worker lacks
         return pack(RemoteError(error)), None
     backend = _Backend(call)
