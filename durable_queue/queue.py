@@ -47,7 +47,6 @@ from durable_queue._engine.methods.enqueue import (
     one_node,
     run_factory,
 )
-from durable_queue._engine.methods.failed import failed_error
 from durable_queue._engine.methods.operation_base import Operation
 from durable_queue._engine.methods.register import (
     RegisterOptions,
@@ -57,6 +56,7 @@ from durable_queue._engine.methods.register import (
 )
 from durable_queue._engine.methods.register import RunIn as RunIn
 from durable_queue._engine.methods.schedules import schedule_function
+from durable_queue._engine.methods.waits import failed_error
 from durable_queue._engine.registry.migration import Migrate
 from durable_queue._engine.registry.task_type import ErrorGates, TaskType
 from durable_queue._options.enqueue import (

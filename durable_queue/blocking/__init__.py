@@ -23,9 +23,14 @@ from durable_queue._util.exports import set_module
 from durable_queue._util.fork import Process
 from durable_queue._util.frames import without_our_frames
 from durable_queue.blocking._completions import each_of
-from durable_queue.blocking._ctrl_c import warn_if_wait_lasts
 from durable_queue.blocking._events import BlockingSubscription as BlockingSubscription
-from durable_queue.blocking._exiting import EXIT_SECONDS, close_unclosed, end_if_idle, unclosed
+from durable_queue.blocking._exiting import (
+    EXIT_SECONDS,
+    close_unclosed,
+    end_if_idle,
+    unclosed,
+    warn_if_wait_lasts,
+)
 from durable_queue.blocking._inline import Deadline, Fallback, InlineCalls
 from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.calls import Call, TaskId

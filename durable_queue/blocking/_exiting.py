@@ -1,14 +1,22 @@
-"""Ends the blocking queues that a program has not closed."""
+"""The end of a program: closes the queues that are still open, and says what a close waits for after Ctrl+C."""
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from datetime import timedelta
 from functools import partial
 from typing import Protocol
 
+from durable_queue._engine.loop.slots import Slots
 from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.clock import SystemQueueClock
 from durable_queue.health import RunState
+
+logger = logging.getLogger("durable_queue")
+
+QUIET_SECONDS = 1.0
+"""How long a close may wait after Ctrl+C without a word. A longer silence would look like a hang."""
 
 EXIT_SECONDS = 5.0
 """How long an exiting program waits, in total, for the queues that it has not closed."""
@@ -49,3 +57,18 @@ def close_unclosed() -> None:
     deadline = clock.monotonic() + EXIT_SECONDS
     for thread in queues:
         thread.join(max(0.0, deadline - clock.monotonic()))
+
+
+def warn_if_wait_lasts(slots: Slots) -> None:
+    """Log the tasks that still run in a moment, unless the queue has ended by then; for its event loop."""
+    asyncio.get_running_loop().call_later(QUIET_SECONDS, _warn, slots)
+
+
+def _warn(slots: Slots) -> None:
+    if running := slots.running:
+        logger.warning(
+            "waiting for %s of %s; press Ctrl+C again to stop at once, or limit this wait with stop_grace=",
+            "1 running task" if len(running) == 1 else f"{len(running)} running tasks",
+            ", ".join(map(repr, sorted({attempt.task.type for attempt in running}))),
+            extra={"task_id": None, "task_type": None},
+        )

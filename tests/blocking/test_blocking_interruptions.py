@@ -54,7 +54,7 @@ def test_the_end_of_the_block_says_what_it_waits_for_after_ctrl_c(
     make_queue, monkeypatch, caplog, error, is_told
 ):
     """S13.4."""
-    monkeypatch.setattr("durable_queue.blocking._ctrl_c.QUIET_SECONDS", 0)
+    monkeypatch.setattr("durable_queue.blocking._exiting.QUIET_SECONDS", 0)
     began = threading.Event()
 
     def work(task, context):
@@ -72,7 +72,7 @@ def test_the_end_of_the_block_says_what_it_waits_for_after_ctrl_c(
 
 def test_ctrl_c_in_an_idle_block_gets_no_word(make_queue, monkeypatch, caplog):
     """S13.4."""
-    monkeypatch.setattr("durable_queue.blocking._ctrl_c.QUIET_SECONDS", 0)
+    monkeypatch.setattr("durable_queue.blocking._exiting.QUIET_SECONDS", 0)
 
     with suppress(KeyboardInterrupt), make_queue():
         raise KeyboardInterrupt

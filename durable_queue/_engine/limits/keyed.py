@@ -8,14 +8,16 @@ from datetime import datetime
 from heapq import nsmallest
 from typing import TYPE_CHECKING
 
+from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.waiting_lines import Waiter, WaitingLines
-from durable_queue._engine.limits.keys import find_key, key_of
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.registry.registry import Registry
-from durable_queue._engine.registry.task_type import NO_LIMIT
+from durable_queue._engine.registry.task_type import BROKEN_KEY, NO_LIMIT, TaskType
+from durable_queue._util.templates import Results
 from durable_queue.clock import EPOCH
+from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.storage._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.tasks import StoredTask
 
@@ -88,7 +90,7 @@ class KeyedReady:
             return task
         if task.takes_outputs:
             return changed(task, limit_key=self.walked.get(task.type, {}).get(ready_key(task)))
-        return changed(task, limit_key=key_of(task, self.registry.types[task.type]))
+        return changed(task, limit_key=_key_of(task, self.registry.types[task.type]))
 
     def lacks_key(self, task: StoredTask) -> bool:
         """Whether a record needs a key that it does not have."""
@@ -96,7 +98,7 @@ class KeyedReady:
 
     async def with_key(self, tx: Transaction, task: StoredTask) -> StoredTask:
         """Return a record with the key of its arguments."""
-        return changed(task, limit_key=await find_key(tx, task, self.registry.types[task.type]))
+        return changed(task, limit_key=await _find_key(tx, task, self.registry.types[task.type]))
 
     async def lanes_of(self, tx: Transaction, name: str) -> Lanes | None:
         """Return the lanes of a type that has ready tasks; None if the storage cannot find tasks by their keys."""
@@ -295,8 +297,27 @@ class _Search:
                 self._to_park.append(task)
             else:
                 place = ready_key(task)
-                key = known.get(place) or await find_key(tx, task, ready.registry.types[task.type])
+                key = known.get(place) or await _find_key(tx, task, ready.registry.types[task.type])
                 computed[place] = key
                 by_key[key].append(changed(task, limit_key=key))
         ready.remember_walk(self._name, computed)
         self._stored.update(by_key)
+
+
+async def _find_key(tx: Transaction, task: StoredTask, task_type: TaskType) -> str:
+    """Return the key of a record; tasks whose arguments cannot be decoded share one."""
+    try:
+        results = await argument_results(tx, task) if task.takes_outputs else None
+    except (DecryptionError, MemoryError, PayloadError, TaskNotFoundError):
+        return BROKEN_KEY
+    return _key_of(task, task_type, results)
+
+
+def _key_of(task: StoredTask, task_type: TaskType, results: Results | None = None) -> str:
+    """Return the key of a record, given the results that it takes as arguments."""
+    try:
+        return task_type.limit_key(task_type.decode(task, results, with_defaults=True))
+    except (KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException:  # noqa: BLE001 - the attempt will fail with it
+        return BROKEN_KEY

@@ -8,6 +8,7 @@ from contextlib import nullcontext, suppress
 from datetime import timedelta
 from typing import Any, TypeVar
 
+from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._core.transaction import READ_BATCH
 from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.events.notifier import Waiter
@@ -19,7 +20,14 @@ from durable_queue._engine.methods.standstill import StandstillWatch
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.pause import Pause
 from durable_queue.clock import FakeQueueClock, within
-from durable_queue.errors import CorruptRecordError, QueueClosedError, QueueStateError, TaskNotFoundError
+from durable_queue.errors import (
+    CorruptRecordError,
+    QueueClosedError,
+    QueueStateError,
+    StoredTraceback,
+    TaskFailedError,
+    TaskNotFoundError,
+)
 from durable_queue.health import DrainResult, RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
 from durable_queue.storage import TaskFilter, pages
@@ -342,3 +350,26 @@ async def _hint(search: Coroutine[Any, Any, str]) -> str:
 
 def _batches(ids: Sequence[str]) -> Iterator[Sequence[str]]:
     return (ids[start : start + READ_BATCH] for start in range(0, len(ids), READ_BATCH))
+
+
+def failed_error(
+    task: StoredTask, cause: StoredTask | None, *, is_confidential: bool, advice: str = ""
+) -> TaskFailedError:
+    """Return the error for a task, given the record that its failure names as the cause.
+
+    Args:
+        task: its record.
+        cause: that record; None if there is none.
+        is_confidential: whether the queue encrypts. An uncaught error must then not print the stored texts.
+        advice: what to do, where a retry would be refused.
+    """
+    error = TaskFailedError(task, cause)
+    if advice:
+        error._advice = advice  # noqa: SLF001 - it is not for applications
+    first = error.cause
+    failure = (
+        first.last_failure if first and first.status in (TaskStatus.FAILED, TaskStatus.CANCELLED) else None
+    )
+    if failure is not None and has_contents(failure) and not (is_confidential or failure.is_encrypted):
+        error.__cause__ = StoredTraceback(f"\n{traceback_of(failure)}")
+    return error
