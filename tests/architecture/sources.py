@@ -41,10 +41,11 @@ RELEASED = {
 
 
 @cache
-def imports(file: Path) -> set[str]:
-    """The modules that a file imports anywhere but for type checking; names of modules, not of what is in them."""
+def imports(file: Path, *, with_type_checking: bool = False) -> set[str]:
+    """The names of the modules that a file imports anywhere. By default, imports for type checkers are left out."""
     found: set[str] = set()
-    for node in _statements(ast.parse(file.read_text("utf-8"))):
+    walk = ast.walk if with_type_checking else _statements
+    for node in walk(ast.parse(file.read_text("utf-8"))):
         if isinstance(node, ast.Import):
             found |= {alias.name for alias in node.names}
         elif isinstance(node, ast.ImportFrom):

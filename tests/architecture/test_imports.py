@@ -9,6 +9,20 @@ import pytest
 from tests.architecture.sources import MODULES, ROOT, imports
 
 
+@pytest.mark.parametrize(
+    "package", ["contract_tests", "durable_queue.django", "durable_queue.postgres", "durable_queue_sqlite"]
+)
+def test_an_adapter_imports_only_public_modules(package):
+    """S10.7: so anybody else could have written these packages."""
+    own = {name for name in MODULES if f"{name}.".startswith(f"{package}.")}
+    private = {name for name in MODULES if "._" in name} - own
+    assert own
+
+    found = {(name, one) for name in own for one in imports(MODULES[name], with_type_checking=True) & private}
+
+    assert found == set()
+
+
 def test_the_time_is_read_in_one_place():
     """S12.1: in the library only the clock asks the computer for the time."""
     readers = {

@@ -105,7 +105,10 @@ def test_only_the_edges_of_the_library_know_about_earlier_releases():
     }
 
     assert importers == {
-        "_boundary",
+        "_caching.code.definitions",
+        "_runners.dask.call",
+        "encryption",
+        "storage._boundary",
         "_operator.explained",
         "mailbox",
         "storage._forwarding",
