@@ -58,7 +58,14 @@ class DaskRunner(Runner):
         return f"DaskRunner({self._options['address']!r})"
 
     def check(self, host: RunnerHost, task_type: TaskType) -> None:
-        """Accept a type; TypeError if its code cannot be pickled, ValueError if this serves another queue."""
+        """Accept a type that is being registered, and make its tasks wait while the cluster cannot take them.
+
+        The first type ties this runner to the queue, and adds the gate at which the tasks wait.
+
+        Raises:
+            TypeError: the handler or a middleware cannot be pickled.
+            ValueError: this runner serves another queue.
+        """
         parts = {f"middleware {name_of(one)}": one for one in host.hooks.middleware}
         for what, function in {"handler": task_type.handler, **parts}.items():
             try:

@@ -1,4 +1,7 @@
-"""Read the results that stand in place of outputs: in the arguments of a task, and in the result of a parent."""
+"""Looks up the results that a task refers to with ``.output``.
+
+A stored output is only a reference to another task. It may be in the arguments of a task, or in the result of a parent.
+"""
 
 from __future__ import annotations
 

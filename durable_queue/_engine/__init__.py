@@ -3,9 +3,10 @@
 Where to begin:
 
 - `engine.py` names the parts and shows which uses which.
-- `lifecycle.py` tells how a queue starts, stops and loses its lock. `run_status.py` has its states.
+- `lifecycle` tells how a queue starts, stops and loses its lock. `run_status.py` has its states.
 - `loop/writer.py` tells how a transaction is written, and what happens when that fails.
 - `attempts/attempt.py` tells how a handler is called, timed out and cancelled.
-- `calls` has the work behind the methods of `DurableQueue`.
-- `registry.py` and `task_type.py` have the registered types.
+- `methods` has the work behind the methods of `DurableQueue`.
+- `registry` has the registered types, and `drafting.py` turns their calls into new records.
+- `limits` and `caching` can keep a task from running, and `events` tells the application what has happened.
 """

@@ -1,4 +1,7 @@
-"""`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop."""
+"""`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop.
+
+`_loop_thread` runs the queue's event loop in a thread, and passes the calls to that loop.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Keys for ``DurableQueue(storage, encryption=Keys([...]))``. It needs the extra ``encryption``."""
+"""Keys for ``DurableQueue(storage, encryption=Keys([...]))``. It needs the extra ``encryption``.
+
+The code begins in `_storage`, the wrapper that encrypts writes and decrypts reads. `_records` says which parts of a
+task are encrypted, and `_cipher` encrypts one text. `_agreement` chooses the key, and `_rotation` replaces old keys.
+What a program without the extra needs is in `_util`: `envelope` and `key_text`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""`run`: the one call that makes task functions a script which can be run again."""
+"""`run`: the one call that makes task functions a script which can be run again.
+
+The code begins in `_session`, which has the steps of one call. `_resuming` decides what becomes of an unfinished run,
+with what `_edits` has found. `_carrying` keeps what a new beginning must not lose of that run. `_waiting` waits for the
+tasks. `_progress`, `_bar` and `_messages` have what the user sees.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Traces and metrics for OpenTelemetry: ``instrument(queue)``."""
+"""Traces and metrics for OpenTelemetry: ``instrument(queue)``.
+
+The code begins in `_observer`, which makes the spans and the metrics. What a Dask worker without OpenTelemetry has to
+load is in `_runners/current_span.py`.
+"""
 
 from __future__ import annotations
 

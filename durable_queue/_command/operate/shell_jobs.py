@@ -1,4 +1,4 @@
-"""All that the operator commands know of the shell jobs of `run`; no other module here imports `jobs`."""
+"""All that the operator commands know of the shell jobs; no other module here imports `jobs`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ __all__ = [
 
 
 def is_job(task: StoredTask) -> bool:
-    """Return whether `run` has stored a task."""
+    """Return whether a task is a shell job of ``durable-queue run``."""
     return job_name(task) is not None
 
 

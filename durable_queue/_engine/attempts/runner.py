@@ -151,7 +151,7 @@ class Runner(ABC):
 
     @abstractmethod
     def check(self, host: RunnerHost, task_type: TaskType) -> None:
-        """Raise if a type that is about to be registered cannot run here."""
+        """Prepare for a type that is about to be registered, or raise if the type cannot run here."""
 
     @abstractmethod
     def start(self, host: RunnerHost) -> None:
