@@ -59,6 +59,16 @@ def kill_on_the_way(program: subprocess.Popen[bytes]) -> bool:
     return False
 
 
+def report_kill() -> None:
+    """Say how far the program has come. A file gets its task only when its folder has been listed."""
+    with look() as queue:
+        files = [task.status is TaskStatus.COMPLETED for task in queue.get_tasks() if task.type == "count"]
+    done, known = progress()
+    others = known - len(files)
+    print(f"Killed after {sum(files):,} of the {len(files):,} files that it had found so far.")
+    print(f"With the {others:,} tasks that list and add up folders, that is {done:,} of {known:,} tasks.")
+
+
 def main(folder: str) -> int:
     """Run the program three times, and return the exit status of the last run."""
     DATABASE.parent.mkdir(exist_ok=True)
@@ -71,7 +81,7 @@ def main(folder: str) -> int:
     if is_killed:
         if sys.stderr.isatty():
             print(file=sys.stderr)  # ends the line of the bar
-        print("Killed after {:,} of {:,} tasks.".format(*progress()))
+        report_kill()
     elif first.returncode:
         return first.returncode
     else:

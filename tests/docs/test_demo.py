@@ -32,7 +32,12 @@ def test_the_demo_is_killed_goes_on_and_then_skips_every_file(tmp_path):
     assert status == 0, printed
     plan, first, second, third = re.split(r"\n\d\. python count_lines.py .*\n", printed)
     assert "three times" in plan
-    done = re.fullmatch(r"Killed after ([\d,]+) of 3,016 tasks\.\n", first)[1]
+    files, done = re.fullmatch(
+        r"Killed after ([\d,]+) of the 3,000 files that it had found so far\.\n"
+        r"With the 16 tasks that list and add up folders, that is ([\d,]+) of 3,016 tasks\.\n",
+        first,
+    ).groups()
+    assert 0 <= int(done.replace(",", "")) - int(files.replace(",", "")) < 16
     assert int(done.replace(",", "")) > 1000
     assert f": {done} of 3,016 tasks are done" in second
     assert "\n3,000 files with 6,000 lines\n" in second
