@@ -19,7 +19,7 @@ from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
 from durable_queue.health import ProgressReport, QueueHealth, RunState
 from durable_queue.queue import DurableQueue, engine_of
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 from durable_queue.web._address import Query, url
 from durable_queue.web._cache import COST_PER_SECOND, COUNTED_PER_RECORD, Cache
 from durable_queue.web._graph import Graph
@@ -70,6 +70,7 @@ class Pages:
         health, progress = await asyncio.gather(self._get_health(queue, may_ask), _progress(queue, may_ask))
         is_whole = after is None and len(tasks) <= PAGE_SIZE
         counts = (await self._cache.for_page(queue).counts([selection.group]))[selection.group]
+        totals = (await self._cache.for_page(queue).counts([None]))[None] if selection.group else counts
         present = {status for status in selection.statuses if counts[status]}
         verbs = [
             verb
@@ -89,6 +90,7 @@ class Pages:
             "has_newer": after is not None,
             "damage": damage,
             "counts": counts,
+            "unfinished": sum(totals[status] for status in ACTIVE_STATUSES),
             "health": health,
             "progress": progress,
             "verbs": verbs,

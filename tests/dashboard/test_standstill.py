@@ -42,3 +42,13 @@ def test_a_locked_file_is_named_in_place_of_a_silent_consumer(queue, file, mount
 
     assert page.count("another connection holds its lock") == 1
     assert "does not answer" not in page
+
+
+def test_a_missing_consumer_is_named_only_while_a_task_is_unfinished(queue, file, mount):
+    store(task("a", "completed"), task("b", "failed"), path=file)
+    client = mount(queue)
+    pages = ("", "tasks", "tasks?group=other")
+    assert not any("No program" in client.get(page).text for page in pages)
+
+    store(task("interrupted", "running"), path=file)
+    assert all("No program" in client.get(page).text for page in pages)
