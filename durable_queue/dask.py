@@ -8,7 +8,7 @@ try:
     from distributed.comm.registry import get_backend
 except ImportError as error:
     raise ImportError(
-        'DaskRunner needs Dask; in a clone of durable-queue, run: pip install ".[dask]"'
+        'DaskRunner needs Dask; in this environment, run: pip install "durable-queue[dask]"'
     ) from error
 
 import secrets

@@ -8,8 +8,8 @@ try:
     import django.tasks  # noqa: F401 - for the message
 except ImportError as error:
     raise ImportError(
-        "the backend needs Django 6.0 and Python 3.12, or newer ones; in a clone of durable-queue, run: "
-        'pip install ".[django]"'
+        "the backend needs Django 6.0 and Python 3.12, or newer ones; in this environment, run: "
+        'pip install "durable-queue[django]"'
     ) from error
 
 from durable_queue.django._backend import Backend

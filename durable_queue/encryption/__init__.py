@@ -16,7 +16,7 @@ try:
     import cryptography  # noqa: F401
 except ImportError as error:
     raise ImportError(
-        'encryption needs the package cryptography; in a clone of durable-queue, run: pip install ".[encryption]"'
+        'encryption needs the package cryptography; in this environment, run: pip install "durable-queue[encryption]"'
     ) from error
 
 from durable_queue._compat.modules import FORMER_NAMES

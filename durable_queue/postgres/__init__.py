@@ -8,7 +8,7 @@ try:
     import psycopg  # noqa: F401 - for the message
 except ImportError as error:
     raise ImportError(
-        'PostgreSQL needs psycopg; in a clone of durable-queue, run: pip install ".[postgres]"'
+        'PostgreSQL needs psycopg; in this environment, run: pip install "durable-queue[postgres]"'
     ) from error
 
 from durable_queue.postgres._effects import PostgresEffects

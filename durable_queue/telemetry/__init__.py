@@ -11,7 +11,7 @@ try:
     from opentelemetry.trace import TracerProvider
 except ImportError as error:
     raise ImportError(
-        'instrument needs OpenTelemetry; in a clone of durable-queue, run: pip install ".[telemetry]"'
+        'instrument needs OpenTelemetry; in this environment, run: pip install "durable-queue[telemetry]"'
     ) from error
 
 from durable_queue._util.checks import check_kind

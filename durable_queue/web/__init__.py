@@ -10,7 +10,7 @@ try:
     from starlette.types import ASGIApp
 except ImportError as error:
     raise ImportError(
-        'the dashboard needs Starlette and Jinja2; in a clone of durable-queue, run: pip install ".[web]"'
+        'the dashboard needs Starlette and Jinja2; in this environment, run: pip install "durable-queue[web]"'
     ) from error
 
 from durable_queue.blocking import BlockingQueue

@@ -364,4 +364,4 @@ def test_the_import_names_the_extra():
     done = subprocess.run(
         [sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=False
     )
-    assert 'pip install ".[dask]"' in done.stderr
+    assert 'pip install "durable-queue[dask]"' in done.stderr

@@ -92,7 +92,7 @@ import durable_queue.web
     first, *_, last = done.stderr.splitlines()
     assert done.stdout == "2\n"
     assert last.startswith("ImportError")
-    assert all(line.endswith('pip install ".[web]"') for line in (first, last))
+    assert all(line.endswith('pip install "durable-queue[web]"') for line in (first, last))
 
 
 def test_a_failed_job_has_its_exit_status_and_its_log(tmp_path, web):

@@ -38,7 +38,7 @@ def serve(
         from durable_queue.web._app import Dashboard  # noqa: PLC0415
         from durable_queue.web._token import TokenGuard  # noqa: PLC0415
     except ImportError:
-        return _fail('web needs an extra; in a clone of durable-queue, run: pip install ".[web]"')
+        return _fail('web needs an extra; in this environment, run: pip install "durable-queue[web]"')
     try:
         source = source_of(store_at(place, schema, key_file), ask=ask)
     except (CommandError, EncryptionError) as error:

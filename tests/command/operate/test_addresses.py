@@ -134,4 +134,4 @@ print(main(["check", {ADDRESS!r}]))
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
 
     assert done.stdout.splitlines()[1:] == ["0 False", "2"]
-    assert done.stderr.endswith('run: pip install ".[postgres]"\n')
+    assert done.stderr.endswith('pip install "durable-queue[postgres]"\n')
