@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import re
+import reprlib
 from contextlib import suppress
 from datetime import datetime, timedelta
+from pathlib import PurePath
 
-from durable_queue._util import templates
+from durable_queue._util import json_text, templates
 from durable_queue._util.times import utc_time
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import SHORT_ID_LENGTH, PayloadError
@@ -21,6 +23,10 @@ ENCRYPTED = "(encrypted)"
 SKIPPED = "cached or already done"
 """Marks a skipped task. Its record does not say whether the cache or an effect marker had the result."""
 
+_WIDTH_OF_ARGUMENT = 60
+_WIDTH_OF_PAYLOAD = 200
+_MAX_DECODED = 20_000
+"""A list does not decode a payload of more characters, because it has many rows and is refreshed often."""
 
 _GENERATED_ID = r"[0-9a-f-]{32,36}"
 # Controls, line and paragraph separators, marks that reorder text, and surrogates.
@@ -63,6 +69,41 @@ def payload_of(task: StoredTask) -> str:
             data, _ = templates.filled(task.payload_text, None, words)
             return json.dumps(data, ensure_ascii=False, separators=(",", ":"))
     return task.payload_text
+
+
+def short_payload_of(task: StoredTask) -> str:
+    """Return a task's arguments for a row of a list; of a long or damaged payload, the beginning of its text."""
+    if len(task.payload_text) > _MAX_DECODED and not task.is_encrypted:
+        return "(too long for the list)" if task.takes_outputs else cut(task.payload_text, _WIDTH_OF_PAYLOAD)
+    text: str = task.payload_text
+    with suppress(PayloadError, TypeError):  # a damaged template may have an id that is not a string
+        text = payload_of(task)
+        if isinstance(arguments := json_text.decode(text), dict):
+            text = describe_arguments(arguments)
+    return cut(text, _WIDTH_OF_PAYLOAD)
+
+
+def describe_arguments(arguments: dict[str, object]) -> str:
+    """Return ``to='ada', copies=2``, with each value shortened."""
+    return ", ".join(f"{name}={_shortened(value)}" for name, value in arguments.items())
+
+
+def cut(text: str, width: int) -> str:
+    """Return a text of at most `width` characters, which ends with dots if it was longer."""
+    return text if len(text) <= width else f"{text[: width - 3]}..."
+
+
+def _shortened(value: object) -> str:
+    """Return a short form of any value. That of a path is whole, because its end tells it from the others."""
+    if isinstance(value, PurePath):
+        return str(value)
+    shortener = reprlib.Repr()
+    shortener.maxstring = shortener.maxother = _WIDTH_OF_ARGUMENT
+    # A row of a table is known by its first columns, and `reprlib` would sort them.
+    if isinstance(value, dict):
+        first = (f"{shortener.repr(key)}: {shortener.repr(one)}" for key, one in list(value.items())[:10])
+        return cut(f"{{{', '.join(first)}{', ...' if len(value) > 10 else ''}}}", 2 * _WIDTH_OF_ARGUMENT)
+    return cut(shortener.repr(value), 2 * _WIDTH_OF_ARGUMENT)
 
 
 def result_of(task: StoredTask) -> str | None:

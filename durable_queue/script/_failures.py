@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import reprlib
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
-from pathlib import PurePath
 
-from durable_queue._operator.display import describe_count, label, short_id, visible
+from durable_queue._operator.display import cut, describe_arguments, describe_count, label, short_id, visible
 from durable_queue.script._messages import Messages
 from durable_queue.script._stored_run import StoredRun
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
@@ -16,7 +14,6 @@ from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 MOST_GROUPS = 10
 MOST_EXAMPLES = 5
 
-_WIDTH_OF_ARGUMENT = 60
 _WIDTH_OF_ERROR = 200
 
 _ABOUT_EVENT_LOOPS = (
@@ -79,8 +76,9 @@ def with_arguments(task: StoredTask, run: StoredRun, messages: Messages) -> str:
     """Return a task as a call with all its arguments, shortened. They may hold secrets."""
     if (arguments := run.arguments_of(task)) is None:
         return messages.call(task, run)
-    shown = ", ".join(f"{name}={_shortened(value)}" for name, value in arguments.items())
-    return (f"{label(task)}: " if task.name else "") + visible(f"{task.type}({shown})")
+    return (f"{label(task)}: " if task.name else "") + visible(
+        f"{task.type}({describe_arguments(arguments)})"
+    )
 
 
 def _how(task: StoredTask) -> str:
@@ -91,21 +89,4 @@ def _how(task: StoredTask) -> str:
 
 def _first_line(task: StoredTask) -> str:
     line = task.last_failure.error.strip().partition("\n")[0] if task.last_failure else ""
-    return line and f": {visible(_cut(line, _WIDTH_OF_ERROR))}"
-
-
-def _cut(text: str, width: int) -> str:
-    return text if len(text) <= width else f"{text[: width - 3]}..."
-
-
-def _shortened(value: object) -> str:
-    """Return a short form of any value. That of a path is whole, because its end tells it from the others."""
-    if isinstance(value, PurePath):
-        return str(value)
-    shortener = reprlib.Repr()
-    shortener.maxstring = shortener.maxother = _WIDTH_OF_ARGUMENT
-    # A row of a table is known by its first columns, and `reprlib` would sort them.
-    if isinstance(value, dict):
-        first = (f"{shortener.repr(key)}: {shortener.repr(one)}" for key, one in list(value.items())[:10])
-        return _cut(f"{{{', '.join(first)}{', ...' if len(value) > 10 else ''}}}", 2 * _WIDTH_OF_ARGUMENT)
-    return _cut(shortener.repr(value), 2 * _WIDTH_OF_ARGUMENT)
+    return line and f": {visible(cut(line, _WIDTH_OF_ERROR))}"

@@ -7,6 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeAlias, TypeVar
 
+from durable_queue._operator.display import short_payload_of
 from durable_queue.blocking import BlockingQueue
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskFailure
@@ -43,6 +44,10 @@ class Source(ABC):
     def name_of(self, task: StoredTask) -> str | None:
         """Return the name to show for a task, if it has one."""
         return task.name
+
+    def arguments_of(self, task: StoredTask) -> str:
+        """Return what a list shows of a task's payload. It may hold secrets."""
+        return short_payload_of(task)
 
     def error_of(self, task: StoredTask, failure: TaskFailure) -> str:  # noqa: ARG002
         """Return what every visitor may see of a failure."""

@@ -40,6 +40,7 @@ def test_a_queue_that_cannot_decrypt_says_so(file, failed, mount, keys, note):
 
     for page in pages.values():
         assert (page.status, "$encrypted" in page.body) == (200, False)
+    assert "(encrypted)" in pages["tasks"].text
     assert note in pages["task"].text
     assert note in pages["payload"].text
     assert "Metadata (encrypted)" in pages["payload"].text
@@ -51,6 +52,7 @@ def test_the_command_shows_contents_with_a_key_file(file, failed, web, tmp_path)
     (tmp_path / "key").write_text(f"{NEW}\n{OLD}\n")
     client = web(file, "--payload", "--key-file", tmp_path / "key")
 
+    assert SECRET in client.get("tasks").text
     assert SECRET in client.get("task", id=failed).text
     assert 'Metadata { "user": "ada" }' in client.get("payload", id=failed).text
     assert client.post(verb="retry", id=failed).status == 303

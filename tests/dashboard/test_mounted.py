@@ -5,9 +5,10 @@ from contextlib import asynccontextmanager, closing
 
 import pytest
 
-from durable_queue import DurableQueue, MemoryQueueStorage, TaskStatus
+from durable_queue import DurableQueue, MemoryQueueStorage, TaskStatus, task
 from durable_queue.web import dashboard
 from tests.dashboard.support import failed_branch
+from tests.encryption.support import echo
 from tests.support import ThirteenMethodStorage, Work
 
 
@@ -187,3 +188,43 @@ def test_held_tasks_are_listed_and_changed_apart_from_the_others(queue, mount):
     assert "the status held" in confirmation.text
     client.post(*confirmation.actions)
     assert [queue.get_task(one).status for one in (held, free)] == [TaskStatus.CANCELLED, TaskStatus.PENDING]
+
+
+def test_the_list_has_short_arguments_only_with_payloads(queue, mount):
+    queue.register(echo)
+    queue.enqueue(Work(987654321))
+    queue.enqueue(echo.bind(echo.bind("<b>\n").output))
+    queue.enqueue(echo.bind(f"/{'folder/' * 50}last.txt"))
+    queue.enqueue(echo.bind(f"first{'x' * 300_000}last"))
+
+    page = mount(queue, show_payloads=True).get("tasks")
+
+    huge, path, markup, reader, work = page.find('<td colspan="7"><code>([^<]*)')
+    assert ("first" in huge, "last" in huge, len(huge)) == (True, False, 200)
+    assert (path.endswith("/last.txt'"), len(path) < 80) == (True, True)
+    assert "='<output of " in reader
+    assert markup.endswith("='<b>\\n'")
+    assert work.endswith("=987654321")
+    assert mount(queue).get("tasks").find("987654321|folder/|xxx|output of") == []
+
+
+@pytest.mark.parametrize(
+    "text", ['{"a":', "[1]", "[" * 9000, '{"$outputs":[["a"'], ids=["cut", "list", "deep", "outputs"]
+)
+def test_the_list_shows_the_beginning_of_a_damaged_payload(queue, file, mount, text):
+    queue.enqueue_chain([Work(), Work()])
+    with closing(sqlite3.connect(file)) as database, database:
+        database.execute("UPDATE payloads SET text = ?", [text])
+
+    assert text[:100] in mount(queue, show_payloads=True).get("tasks").text
+
+
+def test_the_list_does_not_show_the_stored_form_of_many_outputs(queue, mount):
+    @task
+    def add(parts: list[str]) -> None: ...
+
+    queue.register(echo)
+    queue.register(add)
+    queue.enqueue(add.bind([echo.bind("a").output] * 600))
+
+    assert "(too long for the list)" in mount(queue, show_payloads=True).get("tasks").text

@@ -103,3 +103,4 @@ def test_a_failed_job_has_its_exit_status_and_its_log(tmp_path, web):
     page = client.get(*client.get("tasks").find('class="title" href="([^"]*)'))
     assert "Attempt 1: exit status 7" in page.text
     assert "pack.log" in page.text
+    assert "revision" not in web(jobs, "--payload").get("tasks").text

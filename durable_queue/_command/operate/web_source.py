@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 from durable_queue import DurableQueue, PayloadError, StoredTask, TaskFailure
+from durable_queue._command.jobs.stored_run import job_name
 from durable_queue._command.operate.keys import KEY_OPTION, GivenKeys
 from durable_queue._command.operate.queue_database import QueueDatabase
 from durable_queue._command.operate.queue_file import QueueFile
@@ -121,6 +122,10 @@ class FileSource(CommandSource):
         with suppress(PayloadError):
             return given_name(task)
         return None
+
+    def arguments_of(self, task: StoredTask) -> str:
+        # The payload of a shell job has little but its name and some digests.
+        return "" if self.name_of(task) and job_name(task) else super().arguments_of(task)
 
     def error_of(self, task: StoredTask, failure: TaskFailure) -> str:
         return failure.error if self.name_of(task) and is_job_failure(task, failure) else failure.error_type
