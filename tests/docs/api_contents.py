@@ -45,7 +45,7 @@ PAGES = [
     Page(
         "handlers.md",
         "Task functions and scripts",
-        "The guides are [Command-line tools](../../how-to/command-line-tools.md), [Caching](../../how-to/caching.md), "
+        "The guides are [Resume a script](../../how-to/resume-a-script.md), [Caching](../../how-to/caching.md), "
         "[Outputs and children](../../how-to/outputs-and-children.md) and [Long work](../../how-to/long-work.md). "
         "[Field types](../field-types.md) lists what an argument or a result may be.",
         {
@@ -57,7 +57,7 @@ PAGES = [
     Page(
         "queue.md",
         "The queue",
-        "[Run it](../../how-to/run-it.md) shows a queue in a program. "
+        "[Run a service](../../how-to/run-a-service.md) shows a queue in a program. "
         "Without an event loop, use [the blocking queue](blocking.md), which has the same options and methods.",
         {
             "durable_queue": "DurableQueue TaskGraph RunState DrainResult Preview stop_on_signals",
@@ -68,7 +68,7 @@ PAGES = [
     Page(
         "blocking.md",
         "The blocking queue",
-        "[Run it](../../how-to/run-it.md) shows a queue in a program.",
+        "[Run a service](../../how-to/run-a-service.md) shows a queue in a program.",
         {"durable_queue": "BlockingQueue BlockingSubscription"},
     ),
     Page(

@@ -1,4 +1,4 @@
-"""The program with sub-commands of docs/how-to/command-line-tools.md."""
+"""The program with sub-commands of docs/how-to/resume-a-script.md."""
 
 import gzip
 import os
