@@ -99,7 +99,7 @@ def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
 
 def test_the_services_work(run_page):
     """Their pages only define them, because they run until a signal."""
-    serve_or_exit = run_page(ROOT / "docs" / "reference" / "several-processes.md").serve_or_exit
+    serve_or_exit = run_page(ROOT / "docs" / "how-to" / "several-processes.md").serve_or_exit
     page = run_page(ROOT / "docs" / "how-to" / "run-a-service.md")
 
     async def serve_one_mail(service):

@@ -60,8 +60,12 @@ def test_the_readme_lists_the_pages_in_the_order_of_the_navigation() -> None:
 
 @pytest.mark.parametrize("guide", GUIDES, ids=name_of)
 def test_a_guide_ends_with_a_link_to_its_special_cases(guide):
-    """So every page for users is at most two links from the README."""
-    assert f"](../reference/{guide.name})" in prose_lines(guide)[-1]
+    """So every page for users is at most two links from the README. A few cases are a last section instead."""
+    lines = prose_lines(guide)
+    if (ROOT / "docs" / "reference" / guide.name).exists():
+        assert f"](../reference/{guide.name})" in lines[-1]
+    else:
+        assert [line for line in lines if line.startswith("## ")][-1] == "## Special cases"
 
 
 @pytest.mark.parametrize("page", FOR_USERS, ids=name_of)
