@@ -41,6 +41,16 @@ EARLIER_NAMES = {
 }
 """These are exported only for adapters that were written for an earlier release, and are on no page."""
 
+USUAL_CAUSES = {
+    "QueueClosedError": "the queue is closed.",
+    "QueueInUseError": "another queue consumes the storage, and has not taken the request.",
+    "TaskNotFoundError": "no task with this id is stored.",
+    "CorruptRecordError": "the record cannot be read.",
+    "TypeError": "an argument has the wrong type.",
+    "ValueError": "an argument has an impossible value.",
+}
+"""What these errors always mean. A page only names an error if a docstring says no more than this."""
+
 PAGES = [
     Page(
         "handlers.md",
@@ -141,15 +151,25 @@ PAGES = [
     Page(
         "sqlite.md",
         "SQLite",
-        "The guides are [SQLite](../../how-to/sqlite.md) and [Transactions](../../how-to/transactions.md).",
-        {"durable_queue_sqlite": "SqliteQueueStorage SqliteEnqueuer SqliteEffects ReadOnlySqliteStorage"},
+        "The guide is [SQLite](../../how-to/sqlite.md).",
+        {"durable_queue_sqlite": "SqliteQueueStorage ReadOnlySqliteStorage"},
     ),
     Page(
         "postgres.md",
         "PostgreSQL",
-        "These classes need the extra `durable-queue[postgres]`. "
-        "The guides are [PostgreSQL](../../how-to/postgresql.md) and [Transactions](../../how-to/transactions.md).",
-        {"durable_queue.postgres": "PostgresQueueStorage PostgresEnqueuer PostgresEffects"},
+        "This class needs the extra `durable-queue[postgres]`. The guide is [PostgreSQL](../../how-to/postgresql.md).",
+        {"durable_queue.postgres": "PostgresQueueStorage"},
+    ),
+    Page(
+        "transactions.md",
+        "Enqueuers and effects",
+        "The methods of these classes are under `Enqueuer` and `Effects`. "
+        "The guide is [Transactions](../../how-to/transactions.md).",
+        {
+            "durable_queue_sqlite": "SqliteEnqueuer SqliteEffects",
+            "durable_queue.postgres": "PostgresEnqueuer PostgresEffects",
+            "durable_queue.transactional": "Enqueuer Effects",
+        },
     ),
     Page(
         "django.md",
@@ -188,7 +208,7 @@ PAGES = [
             "durable_queue.mailbox": "Mailbox Stopwatch REQUEST_TIMEOUT QUERY_TIMEOUT SHORT_TIMEOUT ABANDONED_AFTER",
             "durable_queue.submission": "Submitter Submission Lookups TransactionReader",
             "durable_queue.transactional": """
-                Enqueuer Effects MarkerWriter SyncConnection AsyncConnection SyncAlchemy AsyncAlchemy
+                MarkerWriter SyncConnection AsyncConnection SyncAlchemy AsyncAlchemy
                 is_sqlalchemy run_sync run_with_sqlalchemy
             """,
             "durable_queue.effects": "step_of usual_converter marker_result stored_step note_marker second_marker",

@@ -126,3 +126,16 @@ def test_a_changed_or_missing_page_is_out_of_date(tmp_path):
     files = dict.fromkeys(["same.md", "changed.md", "missing.md"], "new")
 
     assert out_of_date(files, tmp_path) == ["changed.md", "missing.md"]
+
+
+def test_a_list_of_keywords_is_printed_once(generate):
+    page = generate(SOURCE.replace("def buy()", "def buy(**options: Unpack[_Options])")).files["api/shop.md"]
+
+    assert page.count("`gift=`") == 1
+    assert page.endswith("as for [`Shop.sell`](#shopsell)\n")
+
+
+def test_an_error_with_its_usual_cause_is_only_named(generate):
+    source = SOURCE.replace("KeyError: there is none.", "TypeError: an argument has the wrong type.")
+
+    assert "- `TypeError`\n" in generate(source).files["api/shop.md"]
