@@ -31,18 +31,9 @@ def run(
 ) -> T:
     """Run a call and all the tasks that it makes, and return the call's result.
 
-    After a failure, Ctrl+C or a crash, run the script again to resume the run. `run` then retries the tasks that have
-    failed, and does not repeat those that have completed. If you have edited code that is not called again, `run` says
-    so on stderr. A storage holds one run, which is identified by its function, its arguments and the working directory.
-
-    To begin anew is to forget the stored tasks and call the function again. Only the results of functions with
-    `cache` or `cache_by` are kept. Once a run has returned its result, the next run begins anew. An unfinished run also
-    begins anew if both of these are true:
-
-    * Beginning anew would repeat no uncached work.
-    * The run has cached calls, or the function of `call` has changed.
-
-    In that case a call without `cache` that had started keeps its idempotency key.
+    After a failure, Ctrl+C or a crash, run the script again. `run` then retries the tasks that have failed, and keeps
+    the finished work. Once a run has returned its result, the next run begins anew, and keeps only the cache. The guide
+    "Resume a script" says what a second run does after an edit.
 
     Args:
         call: what ``function.bind(...)`` has returned.

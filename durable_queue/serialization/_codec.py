@@ -66,26 +66,9 @@ Task: TypeAlias = _AttrsTask | _DataclassTask | _ModelTask
 def make_converter() -> cattrs.Converter:
     """Return a new converter with the strict rules of the queue.
 
-    It supports attrs classes, dataclasses, typed dicts, named tuples, the JSON types, `typing.Any` and `object`
-    (JSON values only), lists, tuples, sets, dicts and their abstract types, unions, aliases, generics,
-    `typing.Literal`, enums, and
-
-    * `datetime.datetime`: an ISO-8601 string; comes back in UTC, or without a time zone if it had none,
-    * `datetime.date` and `datetime.time`: an ISO-8601 string,
-    * `datetime.timedelta`: an integer of microseconds,
-    * `uuid.UUID`, `decimal.Decimal` and `pathlib.Path`: a string; a file name that is not Unicode is a
-      ``file://`` URI,
-    * `bytes`: a base64 string,
-    * subclasses of these; one that cannot be constructed from the value alone is decoded as its base class.
-
-    Models and dataclasses of pydantic 2 are stored like dataclasses, by field name, and validated when they are read.
-    pydantic's types work outside of them too, but without their constraints. A secret is stored with its real value.
-
-    NaN and the infinities are floats like any other. The integers, floats and bools of numpy are accepted wherever
-    Python's own are, and come back as those.
-
-    A dict keeps its order. Its keys may have any of these types. Keys that are not written as strings are stored as
-    their JSON text.
+    The page "Field types" of the manual lists the types that it supports. Subclasses of the types for times, paths,
+    UUIDs, decimals and bytes work too. One that cannot be constructed from the value alone is decoded as its base
+    class.
 
     Register hooks for classes of your own on the result and pass it to ``DurableQueue(converter=...)``.
     """
