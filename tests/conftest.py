@@ -31,88 +31,6 @@ INTEGRATION_FOLDERS = {
 }
 """All their tests have the marker `integration`, and their modules may import what the extra `test` lacks."""
 
-SLOW_FOLDERS = {Path(__file__).with_name(name) for name in ("architecture", "faults", "soak", "torture")}
-"""All their tests have the marker `slow`."""
-
-
-def _files_matching(pattern):
-    files = list(Path(__file__).parent.glob(pattern))
-    assert files, f"no test file matches {pattern}"
-    return files
-
-
-MEDIUM_FILES = {
-    path
-    for pattern in (
-        # They start processes, or wait for threads and signals.
-        "blocking/test_blocking_inline.py",
-        "blocking/test_blocking_interruptions.py",
-        "blocking/test_ends_of_programs.py",
-        "command/jobs/test_output.py",
-        "command/jobs/test_process.py",
-        "command/jobs/test_refusals.py",
-        "command/jobs/test_run.py",
-        "command/test_work.py",
-        "processes/test_wake_ups.py",
-        "queue/calls/test_from_elsewhere.py",
-        "queue/runners/test_*.py",
-        "sqlite/test_sqlite_claim.py",
-        "sqlite/test_sqlite_earlier_release.py",
-        "sqlite/test_sqlite_lifecycle.py",
-        "sqlite/test_sqlite_schema.py",
-        # Each case makes and fills a database file.
-        "command/operate/test_*.py",
-        "contract/test_sqlite.py",
-        "encryption/test_other_processes.py",
-        "queue/calls/test_crossing_calls.py",
-        "queue/calls/test_requests.py",
-        "queue/loop/test_damaged_file.py",
-        "sqlite/test_sqlite_ahead.py",
-        "sqlite/test_sqlite_backup.py",
-        "sqlite/test_sqlite_edges.py",
-        "sqlite/test_sqlite_enqueuer.py",
-        "sqlite/test_sqlite_housekeeping.py",
-        "sqlite/test_sqlite_links.py",
-        # They repeat one check for many programs, arguments or faults.
-        "compat/test_earlier_adapters.py",
-        "contract/test_forwarding.py",
-        "contract/test_memory_lists.py",
-        "encryption/test_rotation.py",
-        "encryption/test_wrong_keys.py",
-        "plain_calls/test_*.py",
-        "queue/test_secrets.py",
-        "testing/test_each_crash.py",
-        "values/test_seconds.py",
-        # Each case builds a queue with many functions, or works through many tasks.
-        "contract/test_limits.py",
-        "core/test_operations.py",
-        "encryption/test_cache_entries.py",
-        "encryption/test_stored_texts.py",
-        "handlers/test_cache_in_every_place.py",
-        "handlers/test_functions_in_every_place.py",
-        "queue/calls/test_health.py",
-        "queue/functions/test_cancelling_trees.py",
-        "queue/functions/test_holding_trees.py",
-        "queue/functions/test_keys_of_trees.py",
-        "queue/functions/test_large_results.py",
-        "queue/functions/test_spawn.py",
-        "queue/lifecycle/test_closed_storage.py",
-        "queue/lifecycle/test_standby.py",
-        "queue/loop/test_read_ahead_dependents.py",
-        "queue/loop/test_unreadable.py",
-        "script/test_cache_of_what_has_run.py",
-        "script/test_cache_results.py",
-        "script/test_cache_warnings.py",
-        "script/test_run_again.py",
-        "script/test_what_the_cache_sees.py",
-        "sqlite/test_sqlite_hostile_texts.py",
-        "sqlite/test_sqlite_open.py",
-        "sqlite/test_sqlite_shared.py",
-    )
-    for path in _files_matching(pattern)
-}
-"""All their tests have the marker `medium`."""
-
 TWINS = {
     "storage": ("sqlite", "memory"),
     "store": ("sqlite", "memory"),
@@ -146,8 +64,6 @@ def pytest_ignore_collect(collection_path, config):
     # `-m` would import the modules first.
     if collection_path in INTEGRATION_FOLDERS:
         return config.option.quick or config.option.without_integration or None
-    if collection_path in SLOW_FOLDERS or collection_path in MEDIUM_FILES:
-        return config.option.quick or None
     return None
 
 
@@ -158,10 +74,6 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.postgres)
         if item.path.parent in INTEGRATION_FOLDERS or item.get_closest_marker("postgres"):
             item.add_marker(pytest.mark.integration)
-        elif item.path.parent in SLOW_FOLDERS:
-            item.add_marker(pytest.mark.slow)
-        elif item.path in MEDIUM_FILES:
-            item.add_marker(pytest.mark.medium)
     _mark_costly_twins(items)
     if config.option.quick:
         _deselect(config, items, lambda item: not _is_quick(item))

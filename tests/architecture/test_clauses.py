@@ -15,6 +15,8 @@ import pytest
 from contract_tests import QueueStorageContract
 from tests.architecture.sources import PACKAGES, ROOT, files
 
+pytestmark = pytest.mark.slow
+
 CLAUSE = re.compile(r"\b[SC]\d+\.\d+\b")
 DEFINED = re.compile(r"\*\*([SC]\d+\.\d+)\*\*")
 SWITCHED_OFF = re.compile(r"\bmark\.(skip|xfail)\b|\bmark\.skipif\(True\b")

@@ -12,6 +12,8 @@ from tests.architecture.sources import MODULES, NEED_EXTRAS, PUBLIC_MODULES, REL
 from tests.docs import api_contents
 from tests.docs.pages import PAGES
 
+pytestmark = pytest.mark.slow
+
 
 @cache
 def statements(module):

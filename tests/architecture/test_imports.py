@@ -8,6 +8,8 @@ import pytest
 
 from tests.architecture.sources import MODULES, ROOT, imports
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     "package", ["contract_tests", "durable_queue.django", "durable_queue.postgres", "durable_queue_sqlite"]

@@ -10,6 +10,8 @@ import pytest
 import durable_queue
 from tests.architecture.sources import MODULES, NEED_EXTRAS, PUBLIC_MODULES, ROOT, TOO_NEW
 
+pytestmark = pytest.mark.slow
+
 
 def fresh(program):
     """Return the words that a program prints in a process of its own."""

@@ -9,6 +9,8 @@ from durable_queue import DurableQueue, MemoryQueueStorage
 from durable_queue.queue import engine_of
 from tests.architecture.sources import MODULES, imports
 
+pytestmark = pytest.mark.slow
+
 LIBRARY = {name: file for name, file in MODULES.items() if name.startswith("durable_queue.")}
 MUTATORS = {"add", "append", "clear", "discard", "extend", "pop", "popleft", "remove", "setdefault", "update"}
 

@@ -12,6 +12,8 @@ from tests.architecture.sources import MODULES, ROOT, files
 from tests.platforms import not_on_windows
 from tests.sqlite.support import run_python
 
+pytestmark = pytest.mark.slow
+
 IMPORT_WITHOUT_POSIX = """
     import importlib, os, signal, sys, time
     # These choose by the name of the system, which stays what it is.

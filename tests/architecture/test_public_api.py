@@ -13,6 +13,8 @@ import durable_queue_sqlite
 from durable_queue import DurableQueue, QueueClock, QueueStorage, RetryPolicy, TaskContext, TaskGraph
 from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage
 
+pytestmark = pytest.mark.slow
+
 DURABLE_QUEUE = {
     *("AdaptiveConcurrency", "ConcurrencyDecision", "ConcurrencyReason", "SystemLoad"),
     *("Capability", "ForwardingStorage", "ManualGate", "Outage", "PollingGate", "RateLimit"),

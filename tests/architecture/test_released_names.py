@@ -7,6 +7,8 @@ import pytest
 
 from tests.architecture.sources import NEED_EXTRAS, RELEASED, ROOT
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     "modules",

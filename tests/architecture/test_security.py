@@ -7,6 +7,8 @@ import pytest
 from tests.architecture.sources import MODULES, PACKAGES, files, imports, module_name
 from tests.architecture.sql_text import SqlText
 
+pytestmark = pytest.mark.slow
+
 DECODERS_THAT_RUN_CODE = {
     "pickle",
     "marshal",

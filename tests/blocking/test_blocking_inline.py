@@ -32,6 +32,8 @@ from tests.sqlite.support import on_connection
 from tests.support import Anything, Other, Work
 from tests.waiting import DEADLINE, until
 
+pytestmark = pytest.mark.medium
+
 
 class Disk:
     """Notes for each commit whether it is made in an event loop, and can make one stall."""

@@ -18,6 +18,8 @@ from tests.platforms import signal_main_thread
 from tests.support import Work
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 
 class Interrupting(MemoryQueueStorage):
     """Presses Ctrl+C in the middle of a write."""

@@ -14,6 +14,8 @@ from tests.queue.common import assert_task
 from tests.support import Work
 from tests.waiting import eventually, until
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture(autouse=True)
 def _as_in_a_terminal():

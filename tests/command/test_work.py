@@ -15,6 +15,8 @@ from durable_queue._runners.process.log import ChildLog
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.platforms import IS_WINDOWS
 
+pytestmark = pytest.mark.medium
+
 APP = """
 import asyncio, contextlib, logging, os, signal, sys, threading
 from durable_queue import *

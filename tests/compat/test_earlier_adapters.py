@@ -18,6 +18,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.compat import adapters, stores
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 
 @attrs.frozen
 class Job:

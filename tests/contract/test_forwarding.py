@@ -8,6 +8,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.contract import test_memory, test_sqlite
 from tests.contract.variants import without_queries
 
+pytestmark = pytest.mark.medium
+
 
 class TestAroundMemory(test_memory.TestMemoryQueueStorage):
     walk_examples = 2

@@ -10,6 +10,8 @@ from contract_tests import QueueStorageContract
 from durable_queue import MemoryQueueStorage, QueueStorage, Save, StorageError, Update
 from durable_queue.storage import ForwardingStorage, SaveEntry
 
+pytestmark = pytest.mark.medium
+
 
 def contract(**flags):
     return type("Contract", (QueueStorageContract,), flags)()

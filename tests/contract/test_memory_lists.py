@@ -9,6 +9,8 @@ import pytest
 from contract_tests import make_task
 from durable_queue import Delete, DependencyFailurePolicy, MemoryQueueStorage, Save, TaskStatus, Update
 
+pytestmark = pytest.mark.medium
+
 T0 = datetime(2026, 3, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 NAMES = [f"t{number}" for number in range(24)]

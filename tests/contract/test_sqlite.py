@@ -11,6 +11,8 @@ from contract_tests import QueueStorageContract
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.contract.markers import mark_in_file
 
+pytestmark = pytest.mark.medium
+
 
 class TestSqliteQueueStorage(QueueStorageContract):
     """Every part of the contract, the optional ones included."""

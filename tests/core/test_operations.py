@@ -8,6 +8,8 @@ from durable_queue import RetryPolicy, TaskFailure, TaskStateError, TaskStatus
 from durable_queue._core.reopening import reopen
 from tests.core.world import EARLIER, FAIL, NOW, RUN, World, new_transaction, record, stranded
 
+pytestmark = pytest.mark.medium
+
 COMPLETED, FAILED, CANCELLED = TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED
 
 

@@ -10,6 +10,8 @@ from tests.encryption.support import SECRET, both, files_with_secret, flipped, n
 from tests.queue.common import sqlite_only
 from tests.sqlite.support import execute
 
+pytestmark = pytest.mark.medium
+
 
 @task(cache=True)
 async def shout(text: str) -> str:

@@ -17,6 +17,8 @@ from tests.queue.two_programs import POLL
 from tests.sqlite.support import execute
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 
 @task
 async def report() -> None:

@@ -29,6 +29,8 @@ from tests.queue.common import HOUR, atomic_only, memory_only, sqlite_only
 from tests.sqlite.support import execute
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 
 def small_batches(test):
     """Have a rotation take several batches even for a few tasks."""

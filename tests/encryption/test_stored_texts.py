@@ -34,6 +34,8 @@ from tests.queue.common import (
 from tests.sqlite.support import execute
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 thirteen_only = pytest.mark.parametrize("storage", ["thirteen"], indirect=True)
 
 

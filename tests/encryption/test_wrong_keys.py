@@ -11,7 +11,7 @@ from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, both, echo, join, new, old, other, throw
 from tests.queue.common import HOUR, assert_task, run_all
 
-pytestmark = pytest.mark.parametrize("storage", ["memory", "sqlite"], indirect=True)
+pytestmark = [pytest.mark.medium, pytest.mark.parametrize("storage", ["memory", "sqlite"], indirect=True)]
 
 wrong_keys = pytest.mark.parametrize(
     ("keys", "has"), [(None, "has no key"), (other, f"has only {other.ids[0]}")], ids=["none", "other"]

@@ -14,6 +14,8 @@ from tests.platforms import needs_posix
 from tests.processes.bench import Ended
 from tests.sqlite.support import execute
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def bench(bench):

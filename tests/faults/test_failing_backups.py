@@ -17,6 +17,8 @@ from durable_queue_sqlite._operations import maintenance
 from tests.faults.injectors import DAMAGED
 from tests.sqlite.support import execute, names, task
 
+pytestmark = pytest.mark.slow
+
 posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows moves no open file and syncs no folder")
 
 

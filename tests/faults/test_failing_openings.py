@@ -10,6 +10,8 @@ from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._sql.schema import MIGRATIONS
 from tests.sqlite.support import execute, ids, listing, run_python, start_python, task, with_mount
 
+pytestmark = pytest.mark.slow
+
 # SQLite asks it now and then; it ends the process as soon as there is something to be undone.
 CUT = """
     import os, signal, sqlite3, sys

@@ -27,7 +27,10 @@ from tests.queue.handlers import Handler, succeed
 from tests.sqlite.support import task
 from tests.support import Work
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows keeps others away from an open file")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform == "win32", reason="Windows keeps others away from an open file"),
+]
 
 
 def delete(file):

@@ -10,9 +10,10 @@ from durable_queue import StorageError
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import execute, query, start_python, task
 
-pytestmark = pytest.mark.skipif(
-    sys.platform == "win32", reason="Windows drops no locks and deletes no open file"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform == "win32", reason="Windows drops no locks and deletes no open file"),
+]
 
 # It stores a task for each line that it gets, and does what the line says right before the commit.
 WRITER = """

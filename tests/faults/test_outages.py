@@ -14,6 +14,8 @@ from tests.faults.injectors import pragma
 from tests.faults.outage import check_outage
 from tests.sqlite.support import run_python, task, with_mount
 
+pytestmark = pytest.mark.slow
+
 posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows keeps others away from an open file")
 
 # For a fault that would hit more than the storage, if it were in the process of the tests.

@@ -6,6 +6,8 @@ import time
 from contextlib import asynccontextmanager, closing
 from threading import Event
 
+import pytest
+
 from durable_queue import DurableQueue, TaskStarted, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._connection import Yielding
@@ -14,6 +16,8 @@ from tests.queue.handlers import succeed
 from tests.sqlite.support import on_connection
 from tests.support import Other, Work
 from tests.waiting import DEADLINE
+
+pytestmark = pytest.mark.slow
 
 
 @asynccontextmanager

@@ -13,6 +13,8 @@ from tests.handlers.functions import as_coroutine
 from tests.queue.common import assert_task
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 # A coroutine that waits without `await` would block the queue.
 plain = only_in("thread", "process", "dask")
 

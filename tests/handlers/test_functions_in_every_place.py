@@ -10,6 +10,8 @@ from tests.handlers.conftest import LONG, only_in
 from tests.queue.common import assert_task, tries
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 def run(place):

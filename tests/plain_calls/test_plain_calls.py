@@ -8,6 +8,8 @@ from tests.model.databases import postgres_schema, sqlite_file
 from tests.plain_calls.comparison import find_differences, report
 from tests.plain_calls.runs import memory
 
+pytestmark = pytest.mark.medium
+
 LIBRARIES = ("pydantic", "numpy")
 
 

@@ -33,6 +33,8 @@ from tests.support import Work
 from tests.threads import new_threads
 from tests.waiting import DEADLINE, eventually
 
+pytestmark = pytest.mark.medium
+
 CONSUMER = """
     import sys
     from durable_queue import BlockingQueue, FakeQueueClock

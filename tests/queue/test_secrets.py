@@ -37,6 +37,8 @@ from tests.queue.handlers import echo, returning, succeed
 from tests.sqlite.support import execute
 from tests.support import Anything, Other, Work
 
+pytestmark = pytest.mark.medium
+
 TOKEN = "tok-EXAMPLE-7731"
 SECRET = {"token": TOKEN, TOKEN: [TOKEN]}
 

@@ -12,6 +12,8 @@ from durable_queue import BlockingQueue
 from tests.script import world
 from tests.script.edited import function
 
+pytestmark = pytest.mark.medium
+
 # A program that stays alive
 
 RATE = {"parameters": "amount: int"}

@@ -9,6 +9,8 @@ from durable_queue._caching import entries
 from tests.script import world
 from tests.script.edited import ADVICE, NO_EFFECTS, function
 
+pytestmark = pytest.mark.medium
+
 BY_ARGUMENTS = "cache='arguments'"
 
 

@@ -11,6 +11,8 @@ from tests.handlers.functions import as_coroutine
 from tests.platforms import needs_posix
 from tests.script.edited import function
 
+pytestmark = pytest.mark.medium
+
 LIBRARY = """
 def of_library(**attributes):
     made = type("Thing", (), {"__module__": "library"})()

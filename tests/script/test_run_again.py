@@ -33,6 +33,8 @@ from tests.script.functions import (
     with_step,
 )
 
+pytestmark = pytest.mark.medium
+
 
 def fail(call, store, *broken, **options):
     """Run a call while some of its tasks are broken, mend them, and return the error."""

@@ -15,6 +15,8 @@ from durable_queue import (
 )
 from tests.script import world
 
+pytestmark = pytest.mark.medium
+
 PRELUDE = """\
 from dataclasses import dataclass
 from pathlib import Path

@@ -12,6 +12,8 @@ from tests.soak import __main__ as command
 from tests.soak import gauges
 from tests.soak.gauges import MIB, Reading
 
+pytestmark = pytest.mark.slow
+
 AT_FIRST = Reading(
     memory=40 * MIB,
     blocks=100_000,

@@ -8,6 +8,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations import reading
 from tests.sqlite.support import HOUR, SECOND, T0, count_steps, execute, ids, save_all, task, waiting
 
+pytestmark = pytest.mark.medium
+
 MEBIBYTE = 1024 * 1024
 
 

@@ -15,6 +15,8 @@ from tests.queue.handlers import Handler, succeed
 from tests.sqlite.support import execute, ids, names, task
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 
 async def test_a_queue_over_a_copy_goes_on_from_that_moment(path, tmp_path):
     """S2.1, S7.1: what runs counts as interrupted there, and the first queue notices nothing."""

@@ -20,6 +20,8 @@ from tests.sqlite.support import run_python
 from tests.support import Work
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 AT_ONCE = timedelta(0)
 
 

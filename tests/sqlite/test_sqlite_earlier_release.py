@@ -25,6 +25,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.earlier_program import archive_of
 from tests.sqlite.support import execute, start_python
 
+pytestmark = pytest.mark.medium
+
 DUMP = Path(__file__).parent / "data" / "d8ad652.sql"
 MINUTE = timedelta(minutes=1)
 HOUR = timedelta(hours=1)

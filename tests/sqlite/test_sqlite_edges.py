@@ -9,6 +9,8 @@ from durable_queue import Delete, DependencyFailurePolicy, MemoryQueueStorage, S
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.sqlite.support import count_steps, execute, ids, query, save_all, task, waiting
 
+pytestmark = pytest.mark.medium
+
 
 async def open_edges(storage):
     """Return the edges that are open, as (dependency, dependent)."""

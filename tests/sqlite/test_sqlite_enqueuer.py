@@ -31,6 +31,8 @@ from tests.sqlite.application import KINDS, application, settled
 from tests.sqlite.support import execute, ids, other_connection, task
 from tests.support import Anything, Other, Work
 
+pytestmark = pytest.mark.medium
+
 SECOND = timedelta(seconds=1)
 POLICY = RetryPolicy.fixed(max_attempts=4, delay=SECOND)
 

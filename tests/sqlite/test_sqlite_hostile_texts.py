@@ -10,6 +10,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.hostile_texts import NEIGHBOURS, REFUSED, TAKEN
 from tests.sqlite.support import T0, execute, save_all, task
 
+pytestmark = pytest.mark.medium
+
 METHODS = {
     "get": lambda storage, text: storage.get(text),
     "get_many": lambda storage, text: storage.get_many([text]),

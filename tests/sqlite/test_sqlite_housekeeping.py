@@ -11,6 +11,8 @@ from durable_queue.testing import run_until_idle
 from tests.sqlite.support import execute, on_connection, other_connection, query, run_python, with_mount
 from tests.support import Anything
 
+pytestmark = pytest.mark.medium
+
 MIB = 1024 * 1024
 LOOK = timedelta(milliseconds=500)
 QUIET = 12

@@ -12,6 +12,8 @@ from tests.sqlite.support import T0, descriptors, ids, names, other_connection, 
 from tests.threads import new_threads
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.medium
+
 
 async def test_close_leaves_nothing_behind(path, tmp_path):
     """S7.6: after close there is no thread, no descriptor, no journal, and the file holds everything."""

@@ -12,6 +12,8 @@ from tests.queue.handlers import succeed
 from tests.sqlite.support import execute, ids, task
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 
 def link(number, *more, **fields):
     dependencies = (f"t{number - 1}", *more)

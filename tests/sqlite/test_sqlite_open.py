@@ -21,6 +21,8 @@ from tests.sqlite.support import descriptors, execute, listing, other_connection
 from tests.threads import new_threads
 from tests.waiting import DEADLINE
 
+pytestmark = pytest.mark.medium
+
 
 async def refuse(path, match, kind="other"):
     """Open a path, see it refused, and see that nothing has changed and no thread is left."""

@@ -23,6 +23,8 @@ from tests.sqlite.support import (
     undo_migrations,
 )
 
+pytestmark = pytest.mark.medium
+
 FULL = attrs.evolve(record_samples.FULL, tolerated=frozenset(), children=None, metadata=None)
 """What every version stores."""
 

@@ -16,6 +16,8 @@ from tests.queue.handlers import succeed
 from tests.sqlite.support import execute, ids, listing, other_connection, start_python, task
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 OWN = ("user_version", "application_id", "journal_mode")
 """What the application has set, and keeps."""
 

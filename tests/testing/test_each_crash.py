@@ -24,6 +24,8 @@ from tests.support import Work
 from tests.testing.conftest import HOUR
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 
 def maker(*tasks, kind=DurableQueue, **options):
     return lambda storage, clock: kind(storage, tasks=tasks, clock=clock, **options)

@@ -14,6 +14,8 @@ from tests.torture.latest_call import Attempt, Cancel, Edit, check_key
 from tests.torture.multi_process_edits import check_edits
 from tests.torture.test_invariants import NOW, RUNNING, call, job, line
 
+pytestmark = pytest.mark.slow
+
 HOUR = timedelta(hours=1)
 OLD, NEW = Edit("old", 1, 2, "a"), Edit("new", 3, 4, "a")
 BEHIND = NEW._replace(task_id="b")

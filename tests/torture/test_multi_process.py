@@ -7,6 +7,8 @@ from tests.torture.multi_process import MultiProcessLoad, check_calls
 from tests.torture.multi_process_contests import check_contests
 from tests.torture.multi_process_member import ID
 
+pytestmark = pytest.mark.slow
+
 
 @needs_posix
 def test_each_call_takes_effect_once_while_processes_are_killed_and_restarted(tmp_path):

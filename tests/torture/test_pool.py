@@ -11,6 +11,8 @@ from tests.platforms import needs_linux, needs_posix
 from tests.torture.pool import Members, kill_at_random
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 
 @needs_posix
 def test_a_killed_queue_leaves_no_process_and_no_overlap(tmp_path):

@@ -7,6 +7,8 @@ pytest.importorskip("psycopg")
 from tests.torture import postgres_checks
 from tests.torture.postgres_audit import Change, Record
 
+pytestmark = pytest.mark.slow
+
 CANCEL = {"kind": "steer", "verb": "cancel", "task": "old", "outcome": "begun"}
 
 

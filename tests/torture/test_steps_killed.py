@@ -11,6 +11,8 @@ from tests.platforms import needs_posix
 from tests.sqlite.support import start_python
 from tests.support import Work
 
+pytestmark = pytest.mark.slow
+
 NAMES = "abcde"
 WRITES = ["claim", *NAMES, "outcome"]
 

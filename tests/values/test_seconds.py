@@ -21,6 +21,8 @@ from durable_queue import (
 from durable_queue.testing import FAKE_START, MemoryEffects, advance
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 
+pytestmark = pytest.mark.medium
+
 
 @dq.task
 async def work():

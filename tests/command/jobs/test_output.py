@@ -6,11 +6,15 @@ import re
 import subprocess
 import sys
 
+import pytest
+
 from tests.command.jobs.conftest import job, script, step
 from tests.platforms import (
     needs_modes,
     needs_pty,
 )
+
+pytestmark = pytest.mark.medium
 
 
 def test_a_job_that_waits_for_a_limit_occupies_no_slot(bench):

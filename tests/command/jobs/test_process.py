@@ -26,6 +26,8 @@ from tests.platforms import (
 )
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 STUBBORN = f"ignore_sigterm(); {WAIT}"
 
 LONG = 20

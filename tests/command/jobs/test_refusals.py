@@ -11,6 +11,8 @@ from tests.platforms import (
 )
 from tests.sqlite.support import execute
 
+pytestmark = pytest.mark.medium
+
 needs_dev = not_on_windows("Windows has no /dev")
 
 ONE_JOB = job("one", script("note('done', 'one')"))

@@ -4,10 +4,14 @@ import shutil
 import sys
 from pathlib import Path
 
+import pytest
+
 import durable_queue
 from tests.command.jobs.conftest import job, script
 from tests.docs.quiet import twice_without_warnings
 from tests.sqlite.support import run_python
+
+pytestmark = pytest.mark.medium
 
 THREE_JOBS = (
     job("one", script("note('done', 'one')"))

@@ -9,6 +9,8 @@ import pytest
 from durable_queue._command.address import Address
 from tests.command.operate.support import store, task
 
+pytestmark = pytest.mark.medium
+
 ADDRESS = "postgresql://ann:hunter2@db.invalid/shop"
 
 

@@ -19,6 +19,8 @@ from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from tests.command.operate.support import execute, states, store, store_earlier_release, task
 
+pytestmark = pytest.mark.medium
+
 UNSAFE, SAFE = (3, 40, 1), (3, 51, 3)
 
 

@@ -10,6 +10,8 @@ from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import PAST, nightly, states, store
 from tests.sqlite.support import execute, undo_migrations
 
+pytestmark = pytest.mark.medium
+
 
 def store_entries(**options):
     async def save():

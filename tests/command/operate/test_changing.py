@@ -19,6 +19,8 @@ from tests.command.operate.support import (
     task,
 )
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize("shared", [False, True])
 def test_retry_brings_dependents_back(cli, shared):

@@ -13,7 +13,7 @@ from durable_queue_sqlite._sql.schema import with_prefix
 from tests.command.operate.support import FUTURE, nightly, store, store_earlier_release, task
 from tests.platforms import not_on_windows
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.medium, pytest.mark.slow]
 
 TABLES = "tasks payloads results edges completion_markers consumer_requests remembered_steps remembered_calls"
 DAMAGE = {

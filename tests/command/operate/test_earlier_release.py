@@ -14,6 +14,8 @@ from durable_queue._operator.explained import describe_explanation
 from durable_queue_sqlite._sql.schema import MIGRATIONS
 from tests.command.operate.support import ROOT, task
 
+pytestmark = pytest.mark.medium
+
 CONSUMER = """
 import sys, attrs
 from datetime import timedelta

@@ -35,6 +35,8 @@ from tests.encryption.support import (
 )
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 HINT = "give the key with --key-file FILE or DURABLE_QUEUE_KEY"
 
 

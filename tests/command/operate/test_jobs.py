@@ -9,6 +9,8 @@ from durable_queue._command.operate import log
 from tests.command.operate.support import execute, states, store, task
 from tests.platforms import IS_WINDOWS
 
+pytestmark = pytest.mark.medium
+
 JOBS = """
 [[job]]
 name = "Up load"

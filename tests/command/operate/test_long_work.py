@@ -2,7 +2,11 @@
 
 from datetime import timedelta
 
+import pytest
+
 from tests.support import Work
+
+pytestmark = pytest.mark.medium
 
 
 def test_steps_are_shown_and_can_be_forgotten(cli, service):

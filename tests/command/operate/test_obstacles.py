@@ -10,7 +10,7 @@ from tests.command.operate.obstacles import Truth, assert_told
 from tests.command.operate.support import FUTURE, Mail, execute, states, store, task
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.medium, pytest.mark.slow]
 
 HOUR = timedelta(hours=1)
 OBSTACLES = []

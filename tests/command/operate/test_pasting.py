@@ -13,6 +13,8 @@ from durable_queue.__main__ import main
 from durable_queue._command.terminal import command_line
 from tests.command.operate.support import states, store, task
 
+pytestmark = pytest.mark.medium
+
 
 def pasted(line):
     """Return the arguments that the shell makes of a call of the command."""

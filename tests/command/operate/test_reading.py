@@ -21,6 +21,8 @@ from tests.command.operate.support import (
     task,
 )
 
+pytestmark = pytest.mark.medium
+
 READS = [
     "list q.db",
     "show q.db failed",

@@ -12,6 +12,8 @@ from tests.command.operate.support import Mail, execute, store, task
 from tests.sqlite.support import on_connection
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 def paused(service):

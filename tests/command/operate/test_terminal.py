@@ -14,6 +14,8 @@ import pytest
 from tests.command.operate.support import ROOT, Mail, nightly, store, task
 from tests.platforms import needs_pty, needs_sh
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 def in_terminal(cli, monkeypatch):

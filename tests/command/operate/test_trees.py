@@ -11,6 +11,8 @@ from tests.command.operate import support
 from tests.command.operate.support import DEADLINE, FUTURE, states, store
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 KEY = "https://secret.example/"
 
 

@@ -25,6 +25,8 @@ from tests.command.operate.support import (
 from tests.support import Work
 from tests.waiting import until
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.mark.parametrize(
     ("status", "ending"), [("completed", "key has taken over."), ("cancelled", "retry q.db old")]

@@ -24,6 +24,8 @@ from tests.queue.handlers import Handler, succeed
 from tests.sqlite.support import execute
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 on_a_file = pytest.mark.parametrize("open_queue", ["file"], indirect=True)
 
 

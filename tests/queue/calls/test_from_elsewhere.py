@@ -37,6 +37,8 @@ from tests.sqlite.support import execute, on_connection, other_connection
 from tests.support import Other, Work
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 
 async def test_questions_are_answered_from_the_memory_of_the_consumer(programs, handler):
     """S19.7."""

@@ -23,6 +23,8 @@ from tests.queue.common import SECOND, memory_only, settle, started, tries
 from tests.queue.handlers import HandsOff, succeed
 from tests.support import Other, Work
 
+pytestmark = pytest.mark.medium
+
 
 async def test_the_backlog_and_the_slots(make_queue, clock, handler):
     """S15.4: every kind of unfinished task is counted, and the oldest ready one gives the age."""

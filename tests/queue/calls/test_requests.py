@@ -37,6 +37,8 @@ from tests.sqlite.support import execute
 from tests.support import Anything, Work
 from tests.waiting import DEADLINE, eventually
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 async def consumer(programs):

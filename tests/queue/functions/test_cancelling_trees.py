@@ -21,6 +21,8 @@ from tests.queue.functions.samples import (
     total,
 )
 
+pytestmark = pytest.mark.medium
+
 
 def report(name, **options):
     """Return a parent of the child with the key `rate`, which has a default."""

@@ -19,6 +19,8 @@ from tests.queue.functions.samples import (
 )
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 
 def join():
     return total.bind([later("a").output, later("bb").output])

@@ -21,6 +21,8 @@ from tests.queue.functions.samples import (
     total,
 )
 
+pytestmark = pytest.mark.medium
+
 
 def tree(name, *others, is_parent):
     """Return a call that has a gated leaf two levels below it, and perhaps further outputs."""

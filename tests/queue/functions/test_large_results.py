@@ -11,7 +11,7 @@ from durable_queue._engine import drafting
 from durable_queue._util import json_text
 from tests.queue.common import atomic_only
 
-pytestmark = atomic_only
+pytestmark = [pytest.mark.medium, atomic_only]
 
 LIMIT = 20_000
 

@@ -13,6 +13,8 @@ from tests.queue.handlers import succeed
 from tests.support import Work
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 SITE = {"a": "bc", "b": "acd", "c": "ca", "d": "b"}
 
 

@@ -24,6 +24,8 @@ from tests.queue.common import SECOND, begin_stop, early_report, settle, started
 from tests.queue.handlers import Handler, HandsOffAndWaits, succeed
 from tests.support import Work
 
+pytestmark = pytest.mark.medium
+
 CLOSED = (
     "the queue has lost its lock on the storage, which was closed, out of reach or is consumed by another queue; "
     "start the queue again to go on"

@@ -16,6 +16,8 @@ from tests.queue.two_programs import POLL
 from tests.support import Work
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.medium
+
 
 @pytest.fixture
 def standby(make_queue):

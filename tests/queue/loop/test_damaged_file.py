@@ -21,6 +21,8 @@ from tests.queue.fault_support import come_to_rest, time_goes_on
 from tests.sqlite.support import execute, on_connection
 from tests.support import Anything
 
+pytestmark = pytest.mark.medium
+
 PAGE = PAGE_BYTES
 SLOTS = 4
 

@@ -14,6 +14,8 @@ from tests.queue.common import HOUR, SECOND, settle, status_of
 from tests.queue.handlers import Counting, Handler, succeed
 from tests.support import Other, Work
 
+pytestmark = pytest.mark.medium
+
 RUN = DependencyFailurePolicy.RUN
 AGAIN = RetryPolicy.fixed(max_attempts=3, delay=timedelta(0))
 

@@ -21,7 +21,7 @@ from tests.queue.handlers import succeed
 from tests.sqlite.support import execute
 from tests.support import Other, ThirteenMethodStorage, Work
 
-pytestmark = sqlite_only
+pytestmark = [pytest.mark.medium, sqlite_only]
 
 
 @pytest.fixture

@@ -5,7 +5,11 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import durable_queue
+
+pytestmark = pytest.mark.medium
 
 PROGRAM = """
 import dataclasses, sys

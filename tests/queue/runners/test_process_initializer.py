@@ -8,7 +8,7 @@ import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage, TaskFailedError, task
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.medium, pytest.mark.slow]
 
 FOLDER_AT_IMPORT = Path.cwd().name
 

@@ -15,7 +15,7 @@ from tests.queue.runners.test_run_in_process import ended, running
 from tests.threads import new_threads
 from tests.waiting import eventually, until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.medium, pytest.mark.slow]
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from tests.queue.runners.process_handlers import Call, Complex, RefusedError, di
 from tests.torture.pool import is_alive
 from tests.waiting import eventually
 
-pytestmark = [memory_only, pytest.mark.slow]
+pytestmark = [pytest.mark.medium, memory_only, pytest.mark.slow]
 
 
 @pytest.fixture
