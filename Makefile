@@ -40,7 +40,7 @@ help: ## List the targets
 run: $(RUN_READY) ## Count the lines of Python's library: kill the program, resume it, and run it again
 	@$(BIN)/python docs/examples/kill_and_resume.py $(if $(FOLDER),"$(patsubst ~/%,$(HOME)/%,$(FOLDER))")
 
-# Some of them, with their medium and slow ones: `make test TESTS=tests/queue`. One after the other: `make test WORKERS=0`.
+# Some of them, with their medium and slow ones: `make test TESTS=tests/engine`. One after the other: `make test WORKERS=0`.
 test: $(TEST_READY) ## Test queue, storages, contract and command; needs only Python
 	$(PYTEST) --without-integration $(or $(TESTS),--quick)
 	@echo "make test-all adds the longer tests (processes, kills, load) and those with a browser, Qt, Dask and web frameworks."
@@ -89,16 +89,16 @@ build: $(DEV_READY) ## Build the wheel and the source archive
 # The same draws again: `make torture SEED=1234`.
 # Only the stages calls, trees and postgres need psycopg and a server.
 torture: $(if $(filter calls trees postgres,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (over an hour)
-	$(BIN)/python -m tests.torture $(ONLY) $(if $(SEED),--seed $(SEED))
+	$(BIN)/python -m tests.stress.torture $(ONLY) $(if $(SEED),--seed $(SEED))
 
 # For ten minutes, and into build/soak.md: `make soak SECONDS=600 WRITE=1`.
 soak: $(TEST_READY) ## Run everything at once for a minute and look for growth
-	@$(BIN)/python -m tests.soak --seconds $(SECONDS) $(if $(WRITE),--write) $(if $(FOLDER),--folder "$(FOLDER)")
+	@$(BIN)/python -m tests.stress.soak --seconds $(SECONDS) $(if $(WRITE),--write) $(if $(FOLDER),--folder "$(FOLDER)")
 
 # Some of it: `make bench ONLY="everyday latency"`. A trial of a few minutes: `make bench QUICK=1`.
 # On another disk: `make bench FOLDER=/mnt/disk`. All of it into docs/explanation/performance.md: `make bench WRITE=1`.
 bench: $(BENCH_READY) ## Measure speed and scale beside other queues
-	@$(BENCH_VENV)/bin/python -m tests.benchmarks $(ONLY) $(if $(QUICK),--quick) $(if $(WRITE),--write) \
+	@$(BENCH_VENV)/bin/python -m tests.stress.benchmarks $(ONLY) $(if $(QUICK),--quick) $(if $(WRITE),--write) \
 		$(if $(FOLDER),--folder "$(FOLDER)")
 
 # Needs PyPI itself: a mirror of its packages has no advisories, and then this fails rather than find nothing.
@@ -132,8 +132,8 @@ $(DOCS_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 	$(BIN)/python $(INSTALL) $(EDITABLE) ".[docs]"
 	@touch $(RUN_READY) $@
 
-$(BENCH_READY): pyproject.toml tests/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
-	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption,load,postgres,web]" --requirement tests/benchmarks/requirements.txt
+$(BENCH_READY): pyproject.toml tests/stress/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
+	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption,load,postgres,web]" --requirement tests/stress/benchmarks/requirements.txt
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)

@@ -1,1 +1,1 @@
-"""The tests of the queue, in folders that follow those of the source."""
+"""The tests of the queue, in folders by subject. CONTRIBUTING.md has the map."""

@@ -4,32 +4,18 @@ import gc
 import secrets
 import signal
 from collections import Counter
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
 
-from tests.settling import SettlingLoop
-from tests.threads import note_earlier_threads
+from tests.helpers.settling import SettlingLoop
+from tests.helpers.threads import note_earlier_threads
 
 INTEGRATION_FOLDERS = {
-    Path(__file__).with_name(name)
-    for name in (
-        "arrays",
-        "cluster",
-        "dashboard",
-        "desktop",
-        "django_backend",
-        "operator_layer",
-        "postgres",
-        "pydantic_models",
-        "sqlalchemy_sessions",
-        "telemetry",
-        "type_checks",
-        "web_frameworks",
-    )
+    Path(__file__).parent / name for name in ("integrations", "operator", "storage/postgres", "web")
 }
-"""All their tests have the marker `integration`, and their modules may import what the extra `test` lacks."""
+"""All their tests have the marker `integration`. It cannot stand in the files, which `make test` could not import."""
 
 TWINS = {
     "storage": ("sqlite", "memory"),
@@ -72,7 +58,7 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if "postgres" in getattr(item, "fixturenames", ()):
             item.add_marker(pytest.mark.postgres)
-        if item.path.parent in INTEGRATION_FOLDERS or item.get_closest_marker("postgres"):
+        if _is_in_integration_folder(item.path) or item.get_closest_marker("postgres"):
             item.add_marker(pytest.mark.integration)
     _mark_costly_twins(items)
     if config.option.quick:
@@ -88,6 +74,11 @@ def pytest_collection_modifyitems(config, items):
     # After `-m` has made its choice.
     if hasattr(config, "workerinput"):
         _put_long_files_first(items)
+
+
+@cache
+def _is_in_integration_folder(path):
+    return not INTEGRATION_FOLDERS.isdisjoint(path.parents)
 
 
 def _mark_costly_twins(items):
@@ -191,7 +182,7 @@ def long_query_timeout(request, monkeypatch):
 @pytest.fixture(scope="session")
 def postgres():
     """A PostgreSQL server for this process; a test that uses it has the markers `postgres` and `integration`."""
-    from tests.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
+    from tests.storage.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
 
     with Server() as server:
         yield server

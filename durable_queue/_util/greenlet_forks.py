@@ -2,7 +2,7 @@
 
 Greenlets survive a fork, which threads do not. A forked child would finish the running handlers a second time, and take
 the wake-ups of its parent's event loop. gevent offers no way to drop a greenlet, so this relies on some of its
-internals. `tests/web_frameworks/test_gevent.py` checks them.
+internals. `tests/integrations/web_frameworks/test_gevent.py` checks them.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ import pytest
 
 import durable_queue_sqlite
 from tests.architecture.sources import MODULES, ROOT, files
-from tests.platforms import not_on_windows
-from tests.sqlite.support import run_python
+from tests.helpers.platforms import not_on_windows
+from tests.storage.sqlite.support import run_python
 
 pytestmark = pytest.mark.slow
 

@@ -65,7 +65,7 @@ def test_statements_are_made_of_literals_constants_and_integers():
     """
     for package in PACKAGES:
         sources = {module_name(file): file.read_text("utf-8") for file in files(package)}
-        # Its statements have the name of the schema; tests/postgres/test_hostile_texts.py checks them.
+        # Its statements have the name of the schema; tests/storage/postgres/test_hostile_texts.py checks them.
         sources = {
             name: text for name, text in sources.items() if not name.startswith("durable_queue.postgres")
         }

@@ -6,10 +6,10 @@ import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.processes.conftest import clock as clock
-from tests.processes.conftest import file as file
-from tests.support import ThirteenMethodStorage, Work
-from tests.threads import new_threads
+from tests.engine.several_processes.conftest import clock as clock
+from tests.engine.several_processes.conftest import file as file
+from tests.helpers.support import ThirteenMethodStorage, Work
+from tests.helpers.threads import new_threads
 
 
 @pytest.fixture(params=["memory", "sqlite", "thirteen"])

@@ -4,8 +4,8 @@ import pytest
 
 from durable_queue import QueueClosedError
 from durable_queue.queue import engine_of
-from tests.support import Work
-from tests.waiting import until
+from tests.helpers.support import Work
+from tests.helpers.waiting import until
 
 
 def test_it_is_a_plain_iterator(make_queue, storage, clock):

@@ -7,7 +7,7 @@ import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage, QueueClosedError, RunState, TaskNotFoundError
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.support import Work
+from tests.helpers.support import Work
 
 
 def test_a_future_has_the_answer_or_the_error():

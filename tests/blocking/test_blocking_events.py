@@ -20,8 +20,8 @@ from durable_queue import (
 from durable_queue.blocking._exiting import close_unclosed
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops
-from tests.support import Work
-from tests.threads import new_threads
+from tests.helpers.support import Work
+from tests.helpers.threads import new_threads
 
 
 def test_events_are_iterated(make_queue, storage):

@@ -27,10 +27,10 @@ from durable_queue.storage import run_inline
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations.writing import SHORT_CHANGES, SHORT_TEXT
 from durable_queue_sqlite._session import Session
-from tests.platforms import signal_main_thread
-from tests.sqlite.support import on_connection
-from tests.support import Anything, Other, Work
-from tests.waiting import DEADLINE, until
+from tests.helpers.platforms import signal_main_thread
+from tests.helpers.support import Anything, Other, Work
+from tests.helpers.waiting import DEADLINE, until
+from tests.storage.sqlite.support import on_connection
 
 pytestmark = pytest.mark.medium
 

@@ -14,9 +14,9 @@ import pytest
 from durable_queue import MemoryQueueStorage, QueueClosedError, QueueInUseError, RunState, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops, running_loop
-from tests.platforms import signal_main_thread
-from tests.support import Work
-from tests.waiting import until
+from tests.helpers.platforms import signal_main_thread
+from tests.helpers.support import Work
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -6,8 +6,8 @@ import pytest
 
 from durable_queue import TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.platforms import needs_signals
-from tests.sqlite.support import needs_fork, run_python, start_python
+from tests.helpers.platforms import needs_signals
+from tests.storage.sqlite.support import needs_fork, run_python, start_python
 
 pytestmark = pytest.mark.slow
 
@@ -16,7 +16,7 @@ PROGRAM = """
     from datetime import timedelta
     from durable_queue import BlockingQueue, DurableQueue, QueueStateError, RunState, stop_on_signals
     from durable_queue_sqlite import SqliteQueueStorage
-    from tests.support import Work
+    from tests.helpers.support import Work
 
     begun = threading.Event()
 

@@ -26,7 +26,7 @@ from durable_queue import (
 from durable_queue.testing import advance
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.blocking.conftest import loops, running_loop
-from tests.support import Anything, Other, Work
+from tests.helpers.support import Anything, Other, Work
 
 NOT_FOR_APPLICATIONS = {"background_timers"}
 """Public for tools that move a clock, which know `DurableQueue` only."""

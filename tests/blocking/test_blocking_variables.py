@@ -5,7 +5,7 @@ from contextvars import ContextVar, copy_context
 import pytest
 
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.support import Work
+from tests.helpers.support import Work
 
 user = ContextVar("user")
 

@@ -10,9 +10,9 @@ import pytest
 
 from durable_queue import DurableQueue, QueueClosedError, RunState, stop_on_signals
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.queue.common import assert_task
-from tests.support import Work
-from tests.waiting import eventually, until
+from tests.engine.common import assert_task
+from tests.helpers.support import Work
+from tests.helpers.waiting import eventually, until
 
 pytestmark = pytest.mark.medium
 

@@ -18,8 +18,8 @@ from durable_queue import (
     TaskStatus,
     stop_on_signals,
 )
-from tests.platforms import signal_main_thread
-from tests.support import Work
+from tests.helpers.platforms import signal_main_thread
+from tests.helpers.support import Work
 
 HANDLED = [signal.SIGINT, signal.SIGTERM]
 HANDLED += [getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name)]

@@ -1,1 +1,1 @@
-"""What a cached result depends on."""
+"""The cache. The files here test digests and the states of files, without a queue."""

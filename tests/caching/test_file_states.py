@@ -6,7 +6,7 @@ from itertools import product
 from pathlib import Path
 
 from durable_queue._caching.files import NoFileError, states_of
-from tests.platforms import needs_symlinks
+from tests.helpers.platforms import needs_symlinks
 
 NAMES = ["file", "folder", "to_file", "to_folder", "to_nothing", "loop", "missing", ".", "..", ""]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.platforms import IS_WINDOWS
+from tests.helpers.platforms import IS_WINDOWS
 
 PINNED = Path(__file__).with_name("pinned")
 EXPECTED = PINNED / "{}.{}.json".format(*sys.version_info)

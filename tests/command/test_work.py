@@ -13,7 +13,7 @@ from durable_queue import BlockingQueue, TaskStatus
 from durable_queue.__main__ import main
 from durable_queue._runners.process.log import ChildLog
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.platforms import IS_WINDOWS
+from tests.helpers.platforms import IS_WINDOWS
 
 pytestmark = pytest.mark.medium
 

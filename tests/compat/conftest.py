@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue.storage import ForwardingStorage
-from tests.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.earlier_program import archive_of
 
 
 @pytest.fixture(params=["bare", "forwarded"])

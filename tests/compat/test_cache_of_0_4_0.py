@@ -11,7 +11,7 @@ import pytest
 from durable_queue.encryption import new_key
 from tests.compat.releases import THIS_RELEASE
 from tests.script.edited import ADVICE, NO_EFFECTS
-from tests.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 from durable_queue import DurableQueue, MemoryQueueStorage, RunState
 from durable_queue.testing import FlakyStorage
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.support import Work
+from tests.helpers.support import Work
 
 
 @pytest.mark.parametrize("changed", ["the wrapper", "the storage"])

@@ -16,7 +16,7 @@ from durable_queue import (
 )
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.compat import adapters, stores
-from tests.waiting import eventually
+from tests.helpers.waiting import eventually
 
 pytestmark = pytest.mark.medium
 

@@ -7,7 +7,7 @@ import pytest
 from contract_tests import QueueStorageContract
 from durable_queue import MemoryQueueStorage
 from tests.compat import adapters, stores
-from tests.contract.variants import without_queries
+from tests.storage.contract.variants import without_queries
 
 pytestmark = pytest.mark.slow
 

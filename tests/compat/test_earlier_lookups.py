@@ -6,7 +6,7 @@ import pytest
 from durable_queue import TaskStatus
 from durable_queue.submission import Submitter
 from tests.compat.adapters import Lookups, LookupsWithDependents
-from tests.support import Work
+from tests.helpers.support import Work
 
 
 def enqueue(lookups, **options):

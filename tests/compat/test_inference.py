@@ -8,7 +8,7 @@ from durable_queue import DurableQueue, MemoryQueueStorage
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.compat import adapters, stores
-from tests.support import Work
+from tests.helpers.support import Work
 
 ALL = ~Capability.NONE
 OF_4901CAF = ALL & ~(Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION | Capability.CACHE)

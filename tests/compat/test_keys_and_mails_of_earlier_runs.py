@@ -10,7 +10,7 @@ import pytest
 
 from durable_queue.encryption import new_key
 from tests.compat.releases import THIS_RELEASE
-from tests.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
 

@@ -5,7 +5,7 @@ import pytest
 from durable_queue._compat.modules import PRESENT_NAMES
 from tests.architecture.sources import MODULES
 from tests.compat.releases import THIS_RELEASE, output_of
-from tests.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
 

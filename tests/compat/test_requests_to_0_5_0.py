@@ -9,7 +9,7 @@ from durable_queue import QueueStateError
 from durable_queue.encryption import new_key
 from tests.compat.consuming_program import queue_at, upload
 from tests.compat.releases import run_program
-from tests.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
 

@@ -8,9 +8,9 @@ import pytest
 from durable_queue import TaskStatus
 from tests.compat.consuming_program import queue_at, upload
 from tests.compat.releases import run_program
-from tests.sqlite.earlier_program import archive_of
-from tests.sqlite.support import execute
-from tests.waiting import DEADLINE
+from tests.helpers.waiting import DEADLINE
+from tests.storage.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.support import execute
 
 pytestmark = pytest.mark.slow
 

@@ -9,13 +9,13 @@ import pytest
 
 from tests.compat.releases import THIS_RELEASE
 from tests.docs.pages import ROOT
-from tests.sqlite.earlier_program import archive_of
+from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
 # Prints what is stored for each value of the generated programs, in each container and under each annotation.
 PROGRAM = """
-from tests.plain_calls import kinds, programs
+from tests.generated.plain_calls import kinds, programs
 exec("\\n".join([programs.HEADER.rpartition("\\n")[0], *programs.IMPORTS.values()]))
 from durable_queue import PayloadError
 from durable_queue.serialization import make_converter

@@ -9,8 +9,8 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.docs.quiet import twice_without_warnings
-from tests.platforms import needs_linux
-from tests.waiting import until
+from tests.helpers.platforms import needs_linux
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.slow, needs_linux]
 

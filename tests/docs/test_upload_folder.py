@@ -15,7 +15,7 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.docs.quiet import python_path, twice_without_warnings
-from tests.platforms import needs_posix
+from tests.helpers.platforms import needs_posix
 
 pytestmark = pytest.mark.slow
 

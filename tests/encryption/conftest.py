@@ -1,1 +1,1 @@
-from tests.queue.conftest import clock, flaky, make_queue, programs, storage  # noqa: F401
+from tests.engine.conftest import clock, flaky, make_queue, programs, storage  # noqa: F401

@@ -5,7 +5,7 @@ import pytest
 from durable_queue import DurableQueue, EncryptionError
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.encryption.support import SECRET, echo, files_with_secret, old
-from tests.sqlite.earlier_program import archive_of, earlier_program
+from tests.storage.sqlite.earlier_program import archive_of, earlier_program
 
 pytestmark = pytest.mark.slow
 

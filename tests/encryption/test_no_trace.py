@@ -12,8 +12,8 @@ from durable_queue_sqlite import SqliteEnqueuer
 from tests.docs.pages import ROOT
 from tests.encryption import service, support
 from tests.encryption.support import SECRET, files_with_secret
-from tests.queue.common import HOUR, tries
-from tests.waiting import until
+from tests.engine.common import HOUR, tries
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -12,10 +12,10 @@ from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, both, echo, files_with_secret, new, old, other, throw
-from tests.queue.common import HOUR
-from tests.queue.two_programs import POLL
-from tests.sqlite.support import execute
-from tests.waiting import eventually
+from tests.engine.common import HOUR
+from tests.engine.two_programs import POLL
+from tests.helpers.waiting import eventually
+from tests.storage.sqlite.support import execute
 
 pytestmark = pytest.mark.medium
 

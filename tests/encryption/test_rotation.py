@@ -25,9 +25,9 @@ from tests.encryption.support import (
     old,
     other,
 )
-from tests.queue.common import HOUR, atomic_only, memory_only, sqlite_only
-from tests.sqlite.support import execute
-from tests.support import Work
+from tests.engine.common import HOUR, atomic_only, memory_only, sqlite_only
+from tests.helpers.support import Work
+from tests.storage.sqlite.support import execute
 
 pytestmark = pytest.mark.medium
 

@@ -20,7 +20,7 @@ from durable_queue.storage import KeysInUse
 from durable_queue.testing import each_crash, run_until_idle
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, alter, echo, flipped, join, old, other, throw
-from tests.queue.common import (
+from tests.engine.common import (
     HOUR,
     SECOND,
     assert_task,
@@ -31,8 +31,8 @@ from tests.queue.common import (
     sqlite_only,
     tries,
 )
-from tests.sqlite.support import execute
-from tests.support import Work
+from tests.helpers.support import Work
+from tests.storage.sqlite.support import execute
 
 pytestmark = pytest.mark.medium
 

@@ -15,9 +15,9 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.docs.quiet import python_path, twice_without_warnings
+from tests.helpers.waiting import until
 from tests.script.edited import ADVICE, NO_EFFECTS
 from tests.script.paid_api import answer_to, serving
-from tests.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import FakeQueueClock, MemoryQueueStorage, StorageError, run
-from tests.platforms import not_on_windows
+from tests.helpers.platforms import not_on_windows
 from tests.script import world
 from tests.script.functions import each
 

@@ -27,10 +27,10 @@ from durable_queue import (
 )
 from durable_queue.script import _waiting as waiting
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.helpers.support import ThirteenMethodStorage
+from tests.helpers.waiting import until
 from tests.script import world
 from tests.script.functions import each, sentence, sizes, spawner, upper
-from tests.support import ThirteenMethodStorage
-from tests.waiting import until
 
 
 @dataclass

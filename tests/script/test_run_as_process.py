@@ -15,8 +15,8 @@ import pytest
 
 from durable_queue import BlockingQueue, TaskStatus, run, task
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.platforms import not_on_windows
-from tests.waiting import until
+from tests.helpers.platforms import not_on_windows
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow
 

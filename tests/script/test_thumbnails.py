@@ -12,8 +12,8 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.docs.quiet import WITNESS, python_path, twice_without_warnings
+from tests.helpers.waiting import until
 from tests.script.edited import ADVICE
-from tests.waiting import until
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 

@@ -1,6 +1,6 @@
 """What the functions of these tests do to the outside."""
 
-from tests.unseen import unseen
+from tests.helpers.unseen import unseen
 
 calls = []
 broken = set()

@@ -17,7 +17,7 @@ import attrs
 import pytest
 import typing_extensions
 
-from tests.payload_samples import (
+from tests.helpers.payload_samples import (
     FIVE,
     Level,
     Point,

@@ -13,7 +13,7 @@ import pytest
 from durable_queue import DurableQueue, MemoryQueueStorage, PayloadError, TaskStatus
 from durable_queue._util import json_text
 from durable_queue.serialization import encode_result, make_converter
-from tests.payload_samples import FIVE, Node, codec_of, with_hooks
+from tests.helpers.payload_samples import FIVE, Node, codec_of, with_hooks
 
 LIMIT = 20_000
 TEXT, BLOB = "x" * 10_000, bytes(10_000)

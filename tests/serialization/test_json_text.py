@@ -10,7 +10,7 @@ import pytest
 from durable_queue import PayloadError
 from durable_queue._util import json_text
 from durable_queue.serialization import JsonText, PayloadCodec
-from tests.payload_samples import NAIVE, RING, SECRET, Level, Name, Text, refusal
+from tests.helpers.payload_samples import NAIVE, RING, SECRET, Level, Name, Text, refusal
 
 
 def nested(depth):

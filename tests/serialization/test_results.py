@@ -10,7 +10,7 @@ import pytest
 
 from durable_queue import PayloadError
 from durable_queue.serialization import encode_result, make_converter
-from tests.payload_samples import (
+from tests.helpers.payload_samples import (
     NOON,
     RING,
     SECRET,

@@ -18,7 +18,7 @@ import pytest
 
 from durable_queue._util.json_text import JsonText
 from durable_queue.serialization import PayloadCodec, make_converter
-from tests.payload_samples import (
+from tests.helpers.payload_samples import (
     EVERYTHING_TEXT,
     FIVE,
     NAIVE,

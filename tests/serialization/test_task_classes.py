@@ -15,7 +15,7 @@ import pytest
 from durable_queue import PayloadError
 from durable_queue.serialization import PayloadCodec, make_converter, task_type_name
 from durable_queue.serialization._converter import scalar_fields
-from tests.payload_samples import (
+from tests.helpers.payload_samples import (
     SECRET,
     Bill,
     Circle,

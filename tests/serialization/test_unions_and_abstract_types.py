@@ -17,7 +17,7 @@ from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, overrid
 from cattrs.strategies import configure_tagged_union
 
 from durable_queue.serialization import encode_result, make_converter
-from tests.payload_samples import (
+from tests.helpers.payload_samples import (
     FIVE,
     Circle,
     Node,

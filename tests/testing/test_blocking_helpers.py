@@ -17,8 +17,8 @@ from durable_queue import (
 )
 from durable_queue.testing import FAKE_START, advance, collect_events, crash, run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.helpers.waiting import until
 from tests.testing.conftest import HOUR
-from tests.waiting import until
 
 
 def test_time_passes_without_await(inner, clock):

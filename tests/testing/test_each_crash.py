@@ -20,9 +20,9 @@ from durable_queue import (
     task,
 )
 from durable_queue.testing import MemoryEffects, _trial, each_crash
-from tests.support import Work
+from tests.helpers.support import Work
+from tests.helpers.waiting import until
 from tests.testing.conftest import HOUR
-from tests.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -17,7 +17,7 @@ from durable_queue import (
     Update,
 )
 from durable_queue.testing import FAKE_START, OPERATIONS, WRITES, FlakyStorage
-from tests.support import ThirteenMethodStorage
+from tests.helpers.support import ThirteenMethodStorage
 from tests.testing.conftest import record
 
 

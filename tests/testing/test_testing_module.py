@@ -22,7 +22,7 @@ from durable_queue import (
     testing,
 )
 from durable_queue.testing import FAKE_START, WRITES, advance, collect_events, crash, run_until_idle
-from tests.support import Work, YieldingStorage
+from tests.helpers.support import Work, YieldingStorage
 from tests.testing.conftest import HOUR
 
 

@@ -10,7 +10,7 @@ import pytest
 from durable_queue import PayloadError, ScheduleRule, StoredTask, TaskFailure, TaskStatus
 from durable_queue._util.json_text import JsonText
 from durable_queue.tasks import from_micros, to_micros
-from tests.record_samples import AT, AT_TEXT, FAILURE, FIELDS, FULL, FULL_JSON, SECRET, task
+from tests.helpers.record_samples import AT, AT_TEXT, FAILURE, FIELDS, FULL, FULL_JSON, SECRET, task
 
 BARE = task(
     created_at=AT + timedelta(microseconds=1),

@@ -9,7 +9,7 @@ import pytest
 from durable_queue import CorruptRecordError, RetryPolicy, StoredTask, TaskFailure
 from durable_queue.serialization import JsonText
 from durable_queue.tasks import policy_from_json, policy_to_json
-from tests.record_samples import (
+from tests.helpers.record_samples import (
     AT,
     AT_TEXT,
     FAILURE,

@@ -19,8 +19,8 @@ import pytest
 import durable_queue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.platforms import IS_WINDOWS
-from tests.waiting import until
+from tests.helpers.platforms import IS_WINDOWS
+from tests.helpers.waiting import until
 
 LONGEST = 60
 """Seconds after which a process of a test is killed, so that a fault fails the test instead of hanging it."""

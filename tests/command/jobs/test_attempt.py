@@ -9,7 +9,7 @@ from durable_queue._command.jobs.attempt import JobFailedError, JobRunner, Shell
 from durable_queue._command.jobs.jobfile import read_job_file
 from durable_queue._command.jobs.process import Processes
 from tests.command.jobs.conftest import job
-from tests.platforms import (
+from tests.helpers.platforms import (
     needs_linux,
     needs_sh,
 )

@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from tests.command.jobs.conftest import KILLED_STATUS, WAIT, job, script, step
-from tests.platforms import (
+from tests.helpers.platforms import (
     IS_WINDOWS,
     needs_linux,
     not_on_windows,

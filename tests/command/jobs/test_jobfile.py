@@ -9,7 +9,7 @@ import pytest
 from durable_queue._command.jobs.jobfile import Job, JobFileError, read_job_file
 from durable_queue.tasks import DependencyFailurePolicy
 from tests.command.jobs.conftest import job
-from tests.platforms import IS_WINDOWS
+from tests.helpers.platforms import IS_WINDOWS
 
 BRACKETS = 'jobs.toml:1: a job begins with [[job]], in two pairs of brackets, and then name = "..."'
 STRICT = '["bash", "-euo", "pipefail", "-c"]'

@@ -10,7 +10,7 @@ from contextlib import closing
 import pytest
 
 from tests.command.jobs.conftest import LONGEST, STOP, WAIT, step
-from tests.platforms import (
+from tests.helpers.platforms import (
     needs_linux,
     removes_open_files,
 )

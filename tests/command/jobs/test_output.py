@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from tests.command.jobs.conftest import job, script, step
-from tests.platforms import (
+from tests.helpers.platforms import (
     needs_modes,
     needs_pty,
 )

@@ -19,12 +19,12 @@ from durable_queue._command.jobs.leftovers import TASK_VARIABLE, end_leftovers
 from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
 from durable_queue._command.jobs.start_errors import describe_start_error
 from tests.command.jobs.conftest import WAIT, job, script
-from tests.platforms import (
+from tests.helpers.platforms import (
     IS_WINDOWS,
     needs_linux,
     not_on_windows,
 )
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.medium
 

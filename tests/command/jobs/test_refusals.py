@@ -5,11 +5,11 @@ import pytest
 from durable_queue import StoredTask, SystemQueueClock, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.jobs.conftest import job, script
-from tests.platforms import (
+from tests.helpers.platforms import (
     IS_WINDOWS,
     not_on_windows,
 )
-from tests.sqlite.support import execute
+from tests.storage.sqlite.support import execute
 
 pytestmark = pytest.mark.medium
 

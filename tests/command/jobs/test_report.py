@@ -13,7 +13,7 @@ from durable_queue._command.jobs.printer import Line
 from durable_queue._command.jobs.report import Report
 from durable_queue._command.terminal import Terminal
 from durable_queue._operator.display import describe_duration
-from tests.platforms import IS_WINDOWS
+from tests.helpers.platforms import IS_WINDOWS
 
 AT = datetime(2024, 2, 29, 7, 5, 9).astimezone()
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from tests.command.jobs.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
-from tests.sqlite.support import needs_fork
-from tests.sqlite.test_sqlite_earlier_release import release as release
+from tests.storage.sqlite.support import needs_fork
+from tests.storage.sqlite.test_sqlite_earlier_release import release as release
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import pytest
 from durable_queue._command.jobs.jobfile import JobFileError, read_job_file
 from durable_queue._command.jobs.toml_lines import KeyLines
 from tests.command.jobs.conftest import job
-from tests.platforms import not_on_windows
+from tests.helpers.platforms import not_on_windows
 
 COMPOSED, DECOMPOSED = "r\u00e9duire", "re\u0301duire"
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.command.jobs.conftest import LONGEST, SHELL, WAIT, job, script, step
-from tests.platforms import needs_windows
+from tests.helpers.platforms import needs_windows
 
 pytestmark = needs_windows
 
@@ -125,7 +125,7 @@ PRINTS_IN_A_PROCESS = """
 import sys
 from pathlib import Path
 from durable_queue import BlockingQueue, MemoryQueueStorage
-from tests.support import Work
+from tests.helpers.support import Work
 
 def handle(task, context):
     print("out", flush=True)

@@ -10,7 +10,7 @@ from durable_queue import BlockingQueue
 from durable_queue.__main__ import main
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.operate.support import DEADLINE
-from tests.platforms import IS_WINDOWS
+from tests.helpers.platforms import IS_WINDOWS
 
 
 class Result(NamedTuple):

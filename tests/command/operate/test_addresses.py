@@ -1,4 +1,4 @@
-"""Addresses that are refused before any connection. tests/postgres/test_commands.py has those that reach a server."""
+"""Addresses that are refused before any connection. Those that reach a server are in tests/storage/postgres."""
 
 import subprocess
 import sys

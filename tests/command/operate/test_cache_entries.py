@@ -8,7 +8,7 @@ import pytest
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import PAST, nightly, states, store
-from tests.sqlite.support import execute, undo_migrations
+from tests.storage.sqlite.support import execute, undo_migrations
 
 pytestmark = pytest.mark.medium
 

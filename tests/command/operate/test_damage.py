@@ -11,7 +11,7 @@ import pytest
 from durable_queue_sqlite._operations import maintenance
 from durable_queue_sqlite._sql.schema import with_prefix
 from tests.command.operate.support import FUTURE, nightly, store, store_earlier_release, task
-from tests.platforms import not_on_windows
+from tests.helpers.platforms import not_on_windows
 
 pytestmark = [pytest.mark.medium, pytest.mark.slow]
 

@@ -33,7 +33,7 @@ from tests.encryption.support import (
     throw,
     tolerant,
 )
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -7,7 +7,7 @@ import pytest
 
 from durable_queue._command.operate import log
 from tests.command.operate.support import execute, states, store, task
-from tests.platforms import IS_WINDOWS
+from tests.helpers.platforms import IS_WINDOWS
 
 pytestmark = pytest.mark.medium
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support import Work
+from tests.helpers.support import Work
 
 pytestmark = pytest.mark.medium
 

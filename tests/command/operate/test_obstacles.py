@@ -1,4 +1,7 @@
-"""Each obstacle of a task, by each way to ask (S15.4, S15.7). Those of a live cluster are in `tests/cluster`."""
+"""Each obstacle of a task, by each way to ask (S15.4, S15.7).
+
+The obstacles of a live cluster are in `tests/integrations/dask`.
+"""
 
 import threading
 from datetime import timedelta
@@ -8,7 +11,7 @@ import pytest
 from durable_queue import ManualGate, RateLimit, RetryPolicy, RunState
 from tests.command.operate.obstacles import Truth, assert_told
 from tests.command.operate.support import FUTURE, Mail, execute, states, store, task
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.medium, pytest.mark.slow]
 

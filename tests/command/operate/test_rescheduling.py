@@ -8,7 +8,7 @@ from durable_queue import BlockingQueue, DurableQueue, ManualGate, TaskStatus
 from durable_queue import task as task_function
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.operate.support import FUTURE, Mail, nightly, store, task
-from tests.sqlite.earlier_program import archive_of, earlier_program
+from tests.storage.sqlite.earlier_program import archive_of, earlier_program
 
 pytestmark = pytest.mark.medium
 

@@ -9,8 +9,8 @@ import pytest
 from durable_queue import BlockingQueue, StorageError
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.operate.support import Mail, execute, store, task
-from tests.sqlite.support import on_connection
-from tests.waiting import until
+from tests.helpers.waiting import until
+from tests.storage.sqlite.support import on_connection
 
 pytestmark = pytest.mark.medium
 

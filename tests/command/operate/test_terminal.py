@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.command.operate.support import ROOT, Mail, nightly, store, task
-from tests.platforms import needs_pty, needs_sh
+from tests.helpers.platforms import needs_pty, needs_sh
 
 pytestmark = pytest.mark.medium
 

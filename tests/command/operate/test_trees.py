@@ -9,7 +9,7 @@ import pytest
 from durable_queue import StoredTask, task
 from tests.command.operate import support
 from tests.command.operate.support import DEADLINE, FUTURE, states, store
-from tests.waiting import until
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -22,8 +22,8 @@ from tests.command.operate.support import (
     store_earlier_release,
     task,
 )
-from tests.support import Work
-from tests.waiting import until
+from tests.helpers.support import Work
+from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.medium
 

@@ -1,0 +1,1 @@
+"""Which calls a running queue skips, on each storage."""

@@ -1,0 +1,110 @@
+"""Which calls delete the entries of the cache."""
+
+import json
+
+import pytest
+
+from durable_queue import TaskStatus, task
+from durable_queue._core import operations
+from durable_queue.storage import Capability, ForwardingStorage
+from durable_queue.testing import advance, run_until_idle
+from tests.engine.common import HOUR
+from tests.engine.two_programs import POLL
+from tests.storage.sqlite.support import execute
+
+
+@task(cache=True)
+async def double(number: int) -> int:
+    return 2 * number
+
+
+async def hits(queue, *numbers):
+    """Run a call for each number, and return those whose result was known."""
+    ids = await queue.enqueue_all([double.bind(number) for number in numbers])
+    await run_until_idle(queue)
+    return [
+        number
+        for number, task_id in zip(numbers, ids, strict=True)
+        if (await queue.get_task(task_id)).skipped
+    ]
+
+
+@pytest.fixture
+def start(make_queue, storage):
+    if Capability.CACHE not in ForwardingStorage(storage).capabilities:
+        pytest.skip("this storage has no cache")
+
+    async def start(**options):
+        queue = make_queue(tasks=[double], **options)
+        await queue.start()
+        return queue
+
+    return start
+
+
+async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock, monkeypatch):
+    """S29.8: also if they take several batches."""
+    monkeypatch.setattr(operations, "_ENTRY_BATCH", 2)
+    queue = await start()
+    await hits(queue, 1, 2, 3, 4, 5)
+    await advance(queue, clock, HOUR)
+    await hits(queue, 6)
+
+    assert await queue.purge(older_than=HOUR) == 5
+    assert await hits(queue, 1, 2, 3, 4, 5, 6) == [6]
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda queue: queue.purge(),
+        lambda queue: queue.purge(statuses={TaskStatus.FAILED, TaskStatus.CANCELLED}, older_than=HOUR),
+        lambda queue: queue.preview().purge(older_than=HOUR),
+    ],
+    ids=["without an age", "without completed tasks", "preview"],
+)
+async def test_other_purges_leave_the_entries(start, clock, call):
+    """S29.8."""
+    queue = await start()
+    await hits(queue, 1)
+    await advance(queue, clock, 2 * HOUR)
+
+    await call(queue)
+
+    assert await hits(queue, 1) == [1]
+
+
+async def test_retention_leaves_the_entries(start, clock):
+    """S29.8: an entry outlives its task."""
+    queue = await start(retention=HOUR)
+    await hits(queue, 1)
+    await advance(queue, clock, 2 * HOUR)
+
+    assert await queue.get_tasks() == []
+    assert await hits(queue, 1) == [1]
+
+
+@pytest.mark.parametrize(("older_than", "left"), [(HOUR, []), (None, [1])])
+async def test_another_process_purges_through_the_consumer(programs, older_than, left):
+    """S29.8: a request without an age bounds its later batches by an instant, which is no age for the entries."""
+    consumer, other = await programs.open(tasks=[double]), await programs.open()
+    await consumer.start()
+    await hits(consumer, 1)
+    programs.clock.advance(2 * HOUR)
+    await run_until_idle(consumer)
+    statuses = [TaskStatus.CANCELLED, TaskStatus.FAILED, TaskStatus.COMPLETED]
+
+    assert await programs.answer(other.purge(statuses=statuses, older_than=older_than)) == 1
+    assert await hits(consumer, 1) == left
+
+
+async def test_a_request_to_purge_has_only_fields_that_0_3_0_knows(programs):
+    """A consumer refuses a request with any other."""
+    consumer, other = await programs.open(), await programs.open()
+    await consumer.start()
+    calling = await programs.post(other.purge(older_than=HOUR))
+    [(body,)] = execute(programs.path, "SELECT body FROM consumer_requests")
+    programs.clock.advance(POLL)
+    await calling
+
+    assert json.loads(body).keys() <= {"statuses", "not_after", "so_far", "after", "is_request"}

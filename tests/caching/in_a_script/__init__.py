@@ -1,0 +1,1 @@
+"""What the cache does and says when a script is edited between its runs."""

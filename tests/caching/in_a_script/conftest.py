@@ -1,0 +1,1 @@
+from tests.script.conftest import _forget, edited, store  # noqa: F401

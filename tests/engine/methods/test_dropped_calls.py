@@ -1,0 +1,77 @@
+"""The warning about an enqueue that is deduplicated by a different call."""
+
+import pytest
+
+from durable_queue import task
+from tests.engine.common import memory_only, run_all
+
+pytestmark = memory_only
+
+
+@task
+def upload(text: str, tags: dict[str, int] | None = None) -> str:
+    return text
+
+
+@task
+def mail(text: str) -> None: ...
+
+
+@pytest.fixture
+def queue(make_queue):
+    return make_queue(tasks=[upload, mail])
+
+
+async def test_other_arguments_get_one_warning_that_names_replace(queue, caplog):
+    """S2.19."""
+    ids = {await queue.enqueue(upload.bind("SECRET"[:n]), deduplication_key="SECRET") for n in range(1, 7)}
+
+    await run_all(queue)
+    [message] = caplog.messages
+    assert message.startswith("a call of 'upload' is dropped")
+    assert ("replace=True" in message, "SECRET" in message) == (True, False)
+    assert await queue.result(*ids) == "S"
+
+
+async def test_another_function_gets_a_warning_that_names_both(queue, caplog):
+    first = await queue.enqueue(upload.bind("a"), deduplication_key="k")
+
+    assert await queue.enqueue(mail.bind("a").options(deduplication_key="k")) == first
+
+    [message] = caplog.messages
+    assert message.startswith("a call of 'mail' is dropped, because a task of 'upload'")
+    assert "replace=False" in message
+
+
+@pytest.mark.parametrize("call", [upload.bind("b"), mail.bind("a")])
+async def test_replace_false_drops_without_a_warning(queue, caplog, call):
+    first = await queue.enqueue(upload.bind("a"), deduplication_key="k")
+
+    assert await queue.enqueue(call, deduplication_key="k", replace=False) == first
+
+    assert (caplog.messages, (await queue.get_task(first)).payload["text"]) == ([], "a")
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (upload.bind("a"), upload.bind(text="a")),
+        (upload.bind("a"), upload.bind("a").options(priority=1, delay=5, name="other")),
+        (upload.bind("a", {"x": 1, "y": 2}), upload.bind("a", {"y": 2, "x": 1})),
+        (upload.bind(upload.bind("a").output), upload.bind(upload.bind("a").output)),
+    ],
+)
+async def test_the_same_call_is_dropped_without_a_warning(queue, caplog, first, second):
+    ids = {await queue.enqueue(call, deduplication_key="k") for call in (first, second)}
+
+    assert (len(ids), caplog.messages) == (1, [])
+
+
+async def test_a_payload_of_another_version_is_not_compared(make_queue, queue, caplog):
+    await queue.enqueue(upload.bind("a"), deduplication_key="k")
+    newer = make_queue()
+    newer.register(upload, version=2, migrate=lambda payload, version: {"text": payload["text"].upper()})
+
+    await newer.enqueue(upload.bind("A"), deduplication_key="k")
+
+    assert caplog.messages == []

@@ -1,0 +1,108 @@
+"""The warning about a wait under a fake clock that nobody moves (S12.6)."""
+
+import asyncio
+
+import pytest
+
+from durable_queue import RateLimit
+from durable_queue._engine.methods import standstill
+from durable_queue.testing import advance
+from tests.engine.common import HOUR, SECOND, memory_only, pass_turns, run_all, tries
+from tests.engine.handlers import fail, succeed
+from tests.helpers.support import Other, Work
+
+pytestmark = memory_only
+
+TURNS = 30
+"""Enough turns of the event loop for several looks, once the patience is zero."""
+
+
+@pytest.fixture
+async def begin_wait(monkeypatch):
+    """Lets a wait go on for several looks at its tasks, and ends it after the test."""
+    waits = []
+
+    async def begin(waiting, each_turn=lambda: None):
+        monkeypatch.setattr(standstill, "PATIENCE", 0)
+        waits.append(asyncio.ensure_future(waiting))
+        for _ in range(TURNS):
+            await pass_turns(1)
+            each_turn()
+        return waits[-1]
+
+    yield begin
+    for wait in waits:
+        wait.cancel()
+
+
+def warnings(caplog):
+    return [message for message in caplog.messages if "the fake clock stands still" in message]
+
+
+@pytest.mark.parametrize("why", ["retry", "delay of a dependency", "rate"])
+async def test_a_task_that_waits_for_a_time_is_named_once(queue, clock, caplog, begin_wait, why):
+    """S12.6."""
+    queue.register(Other, succeed)
+    queue.register(Work, fail, rate_limit=RateLimit(1, per=HOUR) if why == "rate" else None)
+    if why == "retry":
+        last = await queue.enqueue(Work(), retry_policy=tries(2, HOUR))
+    elif why == "rate":
+        _, last = await queue.enqueue_all([Work(1), Work(2)])
+    else:
+        last = await queue.enqueue(Other(), depends_on=[await queue.enqueue(Work(), delay=HOUR)])
+    await run_all(queue)
+
+    waiting = await begin_wait(queue.wait(last))
+    await begin_wait(anext(queue.as_completed([last])))
+
+    [warning] = warnings(caplog)
+    assert "'work'" in warning
+    assert "advance(" in warning
+    await advance(queue, clock, HOUR)
+    assert (await waiting).status.is_terminal
+
+
+async def test_a_clock_that_moves_gets_no_warning(make_queue, clock, caplog, begin_wait):
+    queue = make_queue(work=succeed)
+    late = await queue.enqueue(Work(), delay=HOUR)
+    await run_all(queue)
+
+    await begin_wait(queue.wait(late), lambda: clock.advance(SECOND))
+
+    assert warnings(caplog) == []
+
+
+async def test_a_wait_for_outside_work_gets_no_warning(make_queue, caplog, begin_wait):
+    async def hand_off(task, context):
+        return context.hand_off("job")
+
+    queue = make_queue(work=hand_off, other=succeed)
+    outside = await queue.enqueue(Work())
+    await queue.enqueue(Other(), delay=HOUR)
+    await run_all(queue)
+
+    await begin_wait(queue.wait(outside))
+
+    assert warnings(caplog) == []
+
+
+async def test_the_warning_waits_until_no_task_runs(make_queue, caplog, begin_wait):
+    began, may_end = asyncio.Event(), asyncio.Event()
+
+    async def slow(task, context):
+        began.set()
+        await may_end.wait()
+
+    queue = make_queue(work=succeed, other=slow)
+    late = await queue.enqueue(Work(), delay=HOUR)
+    await queue.enqueue(Other())
+    await queue.start()
+    await began.wait()
+
+    await begin_wait(queue.wait(late))
+    before = warnings(caplog)
+    may_end.set()
+    await queue.drain()
+    await pass_turns(TURNS)
+
+    assert (before, len(warnings(caplog))) == ([], 1)

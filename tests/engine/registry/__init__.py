@@ -1,0 +1,1 @@
+"""The task types that a queue knows, and their versions."""

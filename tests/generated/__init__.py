@@ -1,0 +1,1 @@
+"""Generated programs and random walks, compared with a model or with the plain calls."""

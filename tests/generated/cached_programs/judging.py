@@ -1,0 +1,191 @@
+"""Judges the calls of one run by the law of the cache.
+
+A run gives the plain program's result, or has named what it could not compare. It repeats a cached call only for a
+reason that it states, or because that call's own arguments or files have changed.
+
+The plain program makes each of its calls through `Judge.call`, which gives it the result that the task has to have. So
+each call is judged with the arguments that its task has really got, even after an old result that was allowed.
+"""
+
+import json
+from collections import Counter
+from pathlib import Path
+from typing import NamedTuple
+from unittest.mock import patch
+
+from durable_queue import TaskStatus
+from tests.generated.cached_programs.differences import expect, require
+from tests.generated.cached_programs.model import Reason, Result, Value, outline_of
+from tests.generated.cached_programs.output import GOES_BACK, RUNS_AGAIN
+from tests.generated.cached_programs.pieces import SET_IN_MAIN_BLOCK, UNCOMPARED, reached_from
+from tests.generated.cached_programs.programs import TWIN
+
+
+class Done(NamedTuple):
+    """A completed task."""
+
+    arguments: tuple
+    value: Value
+    was_cached: bool
+    outline: dict[str, int]
+    """That of its function when it completed."""
+    result: Result | None
+    """What it has taken from the cache or has put there."""
+
+
+def uncompared_pieces(function):
+    """Return the pieces that each run has to name if it looks up a call of a function."""
+    if function.cache is not True or function.version:
+        return set()
+    return {one.name for one in reached_from(function) if one.kind in UNCOMPARED}
+
+
+class Judge:
+    """Follows one run with the model, and raises at the first difference.
+
+    Args:
+        story: has the program, the model of the cache, the stored tasks and those that had completed before.
+        run: what has happened.
+        output: what the run has said.
+        before: the size and the time of each file before the run.
+    """
+
+    def __init__(self, story, run, output, before):
+        self._story, self._output, self._counts = story, output, story.counts
+        self._before, self._after = before, story.folders.states()
+        self._begun = Counter(label for moment, label in run.trace if moment == "began")
+        self._seen = set()
+
+    def call(self, name, plain_function, *arguments):
+        """Stand for a call of the plain program. Return None if its task has not completed."""
+        label = arguments[0]
+        if label not in self._seen and _are_known(arguments):
+            self._seen.add(label)
+            self._judge_equal_calls(self._story.program.function_of(label), plain_function, arguments)
+        done = self._story.done.get(name)
+        return done and done.value.returned
+
+    def finish(self):
+        expect("a call that the plain program does not make", set(self._begun) - self._seen - {"root"}, set())
+        self._output.check()
+
+    def _judge_equal_calls(self, function, plain_function, arguments):
+        story, label = self._story, arguments[0]
+        tasks = [story.tasks[one] for one in (label, label + TWIN) if one in story.tasks.keys() - story.done]
+        completed = [one for one in tasks if one.status is TaskStatus.COMPLETED]
+        unfinished_calls = self._begun[label] - sum(not one.skipped for one in completed)
+        is_plausible = 0 <= unfinished_calls <= len(tasks) - len(completed)
+        require(is_plausible, "a wrong number of calls", f"{label}: {self._begun[label]}")
+        # Of two equal calls, the one that has run was the first.
+        for position, task in enumerate(sorted(completed, key=lambda task: task.skipped)):
+            call = self._look_up(function, arguments) if function.cache else None
+            if task.skipped:
+                require(call, "an uncached call is skipped", label)
+                value, result = self._judge_hit(call, task, plain_function, arguments)
+                self._counts["equal calls that ran once"] += position and not completed[0].skipped
+            else:
+                value, result = self._judge_miss(
+                    call, function, plain_function, arguments, is_twin=position > 0
+                )
+            story.done[task.name] = Done(arguments, value, bool(function.cache), outline_of(function), result)
+            self._compare(task, value)
+        if function.cache and len(completed) < len(tasks):
+            self._judge_unfinished(self._look_up(function, arguments), label, has_begun=unfinished_calls > 0)
+
+    def _look_up(self, function, arguments):
+        # Of the files among its arguments, a call writes only its target. The stage before it has written its source.
+        target = Path("out", arguments[0])
+        return self._story.cache.call(function, arguments, self._after | {target: self._before.get(target)})
+
+    def _judge_hit(self, call, task, plain_function, arguments):
+        function, plain = call.function, _value_of(plain_function, arguments)
+        stored = _stored_result(task, plain)
+        require(call.fitting(), "a result that is out of date is taken", f"{task.name}: {stored!r}")
+        found = [one for one in call.best() if one.value.returned == stored]
+        require(found, "another result is taken than the nearest", f"{task.name}: {stored!r}")
+        result = found[0]
+        if result.value != plain and function.cache is True:
+            self._require_names(call, result.numbers, task.name)
+        self._output.allow_warning(function, uncompared_pieces(function), is_needed=True)
+        if result is not call.results[0] and (names := call.changes_since_last_use()):
+            self._output.allow_line(GOES_BACK, function, {Reason(names)}, is_needed=True)
+        self._counts["hits"] += 1
+        self._counts["hits on a third result"] += call.results.index(result) == 2
+        self._counts["old results for arguments"] += result.value != plain and function.cache == "arguments"
+        call.take(result)
+        if result.value.content is not None:
+            result.value.returned.write_text(result.value.content)
+        return result.value, result
+
+    def _judge_miss(self, call, function, plain_function, arguments, *, is_twin):
+        lost = _lost_in_pool(function)
+        with patch.dict(plain_function.__globals__, lost):
+            value = _value_of(plain_function, arguments)
+        self._counts.update({"calls": 1, "calls in a pool": function.runs_in_process})
+        if call is None:
+            return value, None
+        kind = "equal calls have both run" if is_twin else "a call is repeated although its result is kept"
+        require(not call.fitting(), kind, arguments)
+        self._output.allow_line(RUNS_AGAIN, function, call.true_reasons(), is_needed=call.needs_reason())
+        # A result that is not stored cannot go out of date.
+        is_stored = not (lost and function.cache is True)
+        self._output.allow_warning(function, uncompared_pieces(function), is_needed=is_stored)
+        if not is_stored:
+            self._require_names(call, call.numbers | lost, arguments[0])
+            self._output.allow_warning(function, set(lost), is_needed=True)
+            return value, None
+        call.keep(value, call.numbers | lost, self._after)
+        return value, call.results[0]
+
+    def _judge_unfinished(self, call, label, *, has_begun):
+        """Allow for a task that may have been looked up, and has not completed."""
+        function, output = call.function, self._output
+        require(not (has_begun and call.fitting()), "a call is repeated although its result is kept", label)
+        output.allow_warning(function, uncompared_pieces(function), is_needed=False)
+        if function.cache is True:
+            output.allow_warning(function, set(_lost_in_pool(function)), is_needed=False)
+        if not call.fitting():
+            is_needed = has_begun and call.needs_reason()
+            output.allow_line(RUNS_AGAIN, function, call.true_reasons(), is_needed=is_needed)
+        elif call.best() != call.results[:1]:
+            output.allow_line(GOES_BACK, function, {Reason(call.changes_since_last_use())}, is_needed=False)
+
+    def _require_names(self, call, numbers, name):
+        """Require that the log names each piece through which a result differs from the plain one."""
+        function = call.function
+        causes = {piece for piece, number in numbers.items() if number != call.numbers[piece]}
+        require(causes, "a result differs from the plain one", name)
+        if function.version:
+            # The user has taken over the duty to notice these.
+            causes -= {one.name for one in reached_from(function) if one.kind in UNCOMPARED}
+        unnamed = sorted(causes - self._output.named[function.name])
+        require(not unnamed, "a result differs from the plain one in silence", f"{name} through {unnamed}")
+        self._counts["named causes of wrong results"] += len(causes)
+
+    def _compare(self, task, value):
+        expect("the result of a task", _stored_result(task, value), value.returned)
+        if value.content is not None:
+            expect("a returned file", (self._story.folders.real / value.returned).read_text(), value.content)
+
+
+def _lost_in_pool(function):
+    """Return the globals that a function sees with another value than the main process, with that other value."""
+    pieces = reached_from(function) if function.runs_in_process else []
+    return {one.name: 0 for one in pieces if one.kind is SET_IN_MAIN_BLOCK and one.number}
+
+
+def _are_known(arguments):
+    """Whether all tasks have completed whose results a call takes."""
+    source = arguments[1]["all"] if isinstance(arguments[1], dict) else arguments[1]
+    return None not in (source if isinstance(source, list) else [source])
+
+
+def _value_of(plain_function, arguments):
+    returned = plain_function(*arguments)
+    return Value(returned, returned.read_text() if isinstance(returned, Path) else None)
+
+
+def _stored_result(task, like):
+    """Return the result of a task, as a path if another value of its function is one."""
+    stored = json.loads(task.result_text or "null")
+    return Path(stored) if isinstance(like.returned, Path) else stored

@@ -1,0 +1,143 @@
+"""Compares what a run has written to stderr and to the log with what it had to say, and with what it might say.
+
+A run has to say a thing once the call that it is about has got far enough. Before that it only may, because a kill or a
+failure can come between the look-up of a call and its end. A line that nothing calls for is a difference.
+The lines about the changes since an unfinished run come before any call, and so no fault excuses their absence.
+"""
+
+import re
+from collections import defaultdict
+
+from tests.generated.cached_programs import probe
+from tests.generated.cached_programs.differences import require
+from tests.generated.cached_programs.model import OWN_CODE, OWN_FILES, Reason
+from tests.script.edited import ADVICE, NO_EFFECTS
+
+RUNS_AGAIN, GOES_BACK = "runs again", "goes back"
+BEGINS_ANEW, IS_KEPT = "begins anew", "is kept"
+
+_SOME = "Some calls of "
+_LINES = {
+    RUNS_AGAIN: rf"(?:{_SOME})?(\w+) runs? again, because (.+) ha(?:s|ve) changed\.({re.escape(ADVICE)})?",
+    GOES_BACK: rf"(?:{_SOME})?(\w+) (?:takes its|take their) results from before the change of (.+)\.(){NO_EFFECTS}",
+}
+_UNSET = " was set by root and is unset now"
+_CHANGES = [
+    (BEGINS_ANEW, rf"Beginning anew, because (.+?)(?:{_UNSET})?\.()"),
+    (IS_KEPT, r"(.+), but(?: root)? is not called again, because .+ would be repeated\.()"),
+    (IS_KEPT, rf"(.+){_UNSET}, because finished calls are not repeated\.()"),
+    (IS_KEPT, r"(.+), but the finished calls of (.+) are not repeated\."),
+]
+"""The groups are what has changed, and the functions other than the root that this is said of."""
+_TO_BEGIN_ANEW = r" To begin anew( and repeat them)?, pass fresh=True\.$"
+_MORE = r" and \d+ more"
+_PIECE = re.compile(r"PIECE_\d+")
+
+
+class Output:
+    """What one run has said.
+
+    Args:
+        stderr: has the warnings of the log too.
+        follows_unfinished: whether the storage had an unfinished run.
+        has_fault: whether a task has failed or was killed, in this run or in that unfinished one.
+
+    Attributes:
+        lines: by topic and function, the reason that is given, and whether its list of names is shortened.
+        named: by function, the pieces that its warnings name.
+        changes: by topic and function, what is said to have changed since the unfinished run.
+    """
+
+    def __init__(self, stderr, *, follows_unfinished, has_fault):
+        self.lines, self.named = {}, defaultdict(set)
+        self._allowed, self._needed = defaultdict(set), set()
+        self._may_name, self._must_name = defaultdict(set), defaultdict(set)
+        self.changes, self._has_shortened_changes = defaultdict(set), False
+        self._others = []
+        for line in stderr.splitlines():
+            is_expected = follows_unfinished and line.startswith("Continuing the run of ")
+            is_expected |= has_fault and line.startswith(probe.LOGGED_OF_TASK)
+            if not (
+                is_expected or self._read_warning(line) or self._read_line(line) or self._read_changes(line)
+            ):
+                self._others.append(line)
+
+    def _read_warning(self, line):
+        """Return whether it is a warning that names a function, and pieces for the first time."""
+        function, pieces = re.search(r"'([a-z]+_\d)'", line), set(_PIECE.findall(line))
+        if not (line.startswith(probe.LOGGED) and function and pieces) or pieces & self.named[function[1]]:
+            return False
+        self.named[function[1]] |= pieces
+        return True
+
+    def _read_line(self, line):
+        """Return whether it is the first line on one topic for one function."""
+        for topic, pattern in _LINES.items():
+            if (match := re.fullmatch(pattern, line)) and (topic, match[1]) not in self.lines:
+                is_second = any(function == match[1] for _, function in self.lines)
+                require(line.startswith(_SOME) == is_second, "only a second line is about some calls", line)
+                self.lines[topic, match[1]] = Reason(_names_in(match[2]), bool(match[3])), _is_shortened(line)
+                return True
+        return False
+
+    def _read_changes(self, line):
+        """Return whether it says what has changed since the unfinished run."""
+        for topic, pattern in _CHANGES:
+            if match := re.fullmatch(pattern, re.sub(_TO_BEGIN_ANEW, "", line)):
+                clause = re.sub(r"^(The files|A file in the result) of .+", OWN_FILES, match[1])
+                clause = re.sub(r" ha(s|ve) changed$", "", clause)
+                self._has_shortened_changes |= _is_shortened(line)
+                for function in _names_in(match[2] or "root"):
+                    self.changes[topic, function] |= _names_in(
+                        clause.replace(f"{function} has been edited", OWN_CODE)
+                    )
+                return True
+        return False
+
+    def check_changes(self, needed, allowed):
+        """Compare `changes` with what the run had to name, and with what it might name."""
+        for key, names in needed.items():
+            said = self.changes.get(key, set())
+            is_named = names <= said or self._has_shortened_changes
+            require(is_named, "a change is not named", f"{key} {sorted(names - said)}")
+        for key, said in self.changes.items():
+            wrong = sorted(said - allowed.get(key, set()))
+            require(not wrong, "something is named that has not changed", f"{key} {wrong}")
+
+    def allow_line(self, topic, function, reasons, *, is_needed):
+        self._allowed[topic, function.name] |= reasons
+        if is_needed:
+            self._needed.add((topic, function.name))
+
+    def allow_warning(self, function, pieces, *, is_needed):
+        self._may_name[function.name] |= pieces
+        if is_needed:
+            self._must_name[function.name] |= pieces
+
+    def check(self):
+        for topic, function in sorted(self._needed):
+            require((topic, function) in self.lines, f"no line says that a function {topic}", function)
+        for key, (said, is_shortened) in self.lines.items():
+            allowed = self._allowed[key]
+            require(allowed, "a line that nothing calls for", key)
+            is_true = any(
+                said == one
+                or (is_shortened and said.names <= one.names and said.has_advice == one.has_advice)
+                for one in allowed
+            )
+            require(is_true, "a line with a wrong reason", f"{key} {said}\n  expected one of: {allowed}")
+        for function, pieces in self._must_name.items():
+            require(pieces <= self.named[function], "a warning is missing", f"{function} {sorted(pieces)}")
+        for function, pieces in self.named.items():
+            require(pieces <= self._may_name[function], "a warning that nothing calls for", function)
+        require(not self._others, "other output", self._others)
+
+
+def _is_shortened(line):
+    return bool(re.search(_MORE, line))
+
+
+def _names_in(text):
+    """Return the names of a list in a sentence, with each piece under one name."""
+    names = re.split(", | and ", re.sub(_MORE, "", text))
+    return frozenset((_PIECE.findall(name) or [name])[0] for name in names)

@@ -1,0 +1,176 @@
+"""A few stories of cached programs; ``make torture ONLY=cache`` plays many more.
+
+The seeds are chosen for what happens in their stories. Each test checks that this still happens, so a change of the
+generator may call for other seeds.
+"""
+
+import os
+from collections import deque
+
+import pytest
+
+from tests.generated.cached_programs.billing import laws
+from tests.generated.cached_programs.billing.stories import BillingStory
+from tests.generated.cached_programs.stories import Mix, find_differences
+
+
+def play(seed, mix, kind_of_story=None):
+    """Return the names of what has happened in a story, which must not go wrong."""
+    reports, counts = find_differences([seed], mix, kind_of_story)
+    assert not reports, reports[0].text
+    return set(+counts)
+
+
+def test_an_undone_edit_costs_nothing_and_each_repeated_call_has_its_reason():
+    """S29.3, S29.4, S29.5, S29.8, S29.11: three results are kept, and each line names what has really changed."""
+    assert play(13, Mix(runs=4)) >= {
+        "hits on a third result",
+        "lines that a function runs again",
+        "lines that a function goes back",
+    }
+
+
+def test_equal_calls_run_once_and_arguments_keep_old_results():
+    """S29.1, S29.12, S29.13: with ``cache="arguments"``, a call takes the result that differs in the fewest names."""
+    assert play(36, Mix(runs=4)) >= {"equal calls that ran once", "old results for arguments", "silent runs"}
+
+
+def test_a_run_with_an_old_result_names_what_it_could_not_compare():
+    """S29.7, S29.14: the warning names the cause, and comes in the very run that takes the old result."""
+    assert play(35, Mix(runs=4)) >= {"named causes of wrong results"}
+
+
+@pytest.mark.slow
+def test_a_run_that_goes_on_names_each_change():
+    """S30.3, S30.4, S30.13: an uncached call has completed, so no finished call is repeated after an edit."""
+    assert play(42, Mix(runs=4)) >= {
+        "edited roots that were named",
+        "edited uncached functions that were named",
+        "outdated cached functions that were named",
+        "unset globals that were named",
+    }
+
+
+@pytest.mark.slow
+def test_an_edited_root_begins_anew_if_that_is_safe():
+    """S30.3, S30.4: the uncached calls have only failed."""
+    assert "edited roots that began anew and said why" in play(80, Mix(runs=4))
+
+
+@pytest.mark.slow
+def test_the_law_holds_after_a_kill():
+    """S29.7, S30.2, S30.3, S30.4, S30.13: a real process is killed, and later runs go on with its plan."""
+    assert play(504, Mix(runs=4, processes=0.15)) >= {"kills", "failures", "continued runs", "hits"}
+
+
+@pytest.mark.slow
+def test_a_run_of_another_call_is_refused():
+    """S30.5: the unfinished run has a completed uncached task."""
+    assert "refusals" in play(94, Mix(runs=4))
+
+
+@pytest.mark.slow
+def test_the_law_holds_in_a_pool():
+    """S29.13, S29.17: a pool process lacks a global that the main block has set, and the log names that global."""
+    assert play(506, Mix(runs=2, pools=1)) >= {"calls in a pool", "named causes of wrong results", "hits"}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "replacement", "seed", "kind"),
+    [
+        ("_caching.states.are_unchanged", lambda _states: True, 13, "a result that is out of date is taken"),
+        ("_caching.entries.MOST_RESULTS", 2, 13, "a call is repeated although its result is kept"),
+        ("_caching.states._different", lambda now, _then: list(now)[1:], 13, "a line with a wrong reason"),
+        (
+            "_engine.caching.reports.Reports.missed",
+            lambda *_: None,
+            13,
+            "no line says that a function runs again",
+        ),
+        (
+            "_engine.caching.reports.Reports.looked_up",
+            lambda _reports, _call: None,
+            7,
+            "a warning is missing",
+        ),
+        ("_engine.caching.equal_calls.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
+        ("script._edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
+        (
+            "script._resuming.Resuming._harm",
+            lambda *_: None,
+            3,
+            "a completed uncached call is repeated",
+        ),
+    ],
+    ids=[
+        "files",
+        "two results",
+        "wrong names",
+        "no reason",
+        "no warning",
+        "no turns",
+        "no changes",
+        "all safe",
+    ],
+)
+def test_a_sabotaged_library_is_found(monkeypatch, name, replacement, seed, kind):
+    monkeypatch.setattr(f"durable_queue.{name}", replacement)
+
+    reports, _counts = find_differences([seed], Mix(runs=4))
+
+    assert [one.kind for one in reports] == [kind]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "happenings"),
+    [
+        (4, {"kept keys of equal payments", "fresh runs after unfinished ones"}),
+        (5, {"kept keys of settle", "hits"}),
+        (11, {"keys that were kept twice", "explicit keys"}),
+    ],
+    ids=["equal payments", "cache_by", "several new beginnings"],
+)
+def test_no_mail_is_sent_twice_and_no_payment_gets_a_second_key(seed, happenings):
+    """S29.21, S30.17: answers get lost, and the script is edited between its runs."""
+    assert play(seed, Mix(runs=5), BillingStory) >= happenings
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.name != "posix", reason="a process cannot send itself Ctrl+C")
+def test_mails_and_keys_outlast_a_kill_and_ctrl_c():
+    """S29.21, S29.22, S30.17."""
+    happenings = {"endings by kill", "endings by Ctrl+C", "hits", "kept keys of charge"}
+
+    assert play(0, Mix(runs=5, processes=0.15), BillingStory) >= happenings
+
+
+class _Endless(deque):
+    def popleft(self):
+        return self[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "replacement", "seed", "kind"),
+    [
+        ("_engine.caching.by_value.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
+        ("_engine.caching.by_value.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
+        ("script._carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
+        ("script._keys.deque", _Endless, 4, laws.SHARED_KEY),
+        (
+            "_engine.attempts.context.effect_key",
+            lambda task: f"{task.sequence} {task.payload_text}",
+            1,
+            laws.OLD_KEY,
+        ),
+    ],
+    ids=["no hits", "one value", "no kept keys", "one key for equal calls", "the same keys in each run"],
+)
+def test_a_library_that_repeats_or_drops_an_effect_is_found(monkeypatch, name, replacement, seed, kind):
+    monkeypatch.setattr(f"durable_queue.{name}", replacement)
+
+    reports, _counts = find_differences([seed], Mix(runs=5), BillingStory)
+
+    assert [one.kind for one in reports] == [kind]

@@ -1,0 +1,48 @@
+"""Go for long walks; the first that goes wrong is printed, and then the shortest."""
+
+import argparse
+import logging
+from contextlib import ExitStack
+from functools import partial
+
+from tests.generated.model.changes import story_of_changes
+from tests.generated.model.databases import postgres_schema, sqlite_file
+from tests.generated.model.walk import go, tell_stories
+
+
+def main() -> None:
+    """Go."""
+    parser = argparse.ArgumentParser(prog="python -m tests.generated.model", description=__doc__)
+    parser.add_argument("--walks", type=int, default=420)
+    parser.add_argument("--steps", type=int, default=60)
+    parser.add_argument("--stories", type=int, default=500, help="of trees and of changes, after the walks")
+    parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
+    parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
+    parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")
+    options = parser.parse_args()
+    # Storages fail on purpose all the time.
+    logging.disable(logging.CRITICAL)
+    with ExitStack() as stack:
+        database = sqlite_file
+        if options.postgres:
+            from tests.storage.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
+
+            database = partial(postgres_schema, stack.enter_context(Server()))
+        if options.walks:
+            go(
+                walks=options.walks,
+                steps=options.steps,
+                number=options.seed,
+                shrink=not options.no_shrink,
+                database=database,
+            )
+        tell_stories(range(options.seed, options.seed + options.stories), database)
+        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_changes)
+    print(
+        f"{options.walks} walks of up to {options.steps} steps on three storages each, "
+        f"and {options.stories} stories each of trees and of changes: all as the clauses say"
+    )
+
+
+if __name__ == "__main__":
+    main()

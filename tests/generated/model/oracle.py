@@ -1,0 +1,1536 @@
+"""What the clauses say a queue does, on plain data and by plain loops (S3, S4, S6, S14, S18, S20, S22, S23, S25).
+
+Nothing here is taken from the engine, and nothing is clever: no index, no cascade, no plan. A task is an `Item`, and
+`Oracle.rest` goes over all of them again and again until no clause changes anything any more.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime, timedelta
+from hashlib import blake2b
+from typing import Any
+
+import attrs
+
+from tests.generated.model.plans import DEFAULT, FUNCTIONS, RERUN, SECRET, Node, Plan, Use, nested
+
+ACTIVE = ("pending", "waiting", "running", "retryScheduled")
+REOPENABLE = ("failed", "cancelled")
+MOST_INTERRUPTIONS = 3
+
+POSTPONEMENT = RATE_SPAN = timedelta(hours=2)
+RATE = 2
+
+
+class RefusedError(Exception):
+    """A call is refused; the argument is the name of the error that its caller gets."""
+
+
+@attrs.define(kw_only=True)
+class Item:
+    """One stored task.
+
+    Attributes:
+        place: created_at, the sequence, the id (S3.1).
+        is_from_elsewhere: whether the second queue has enqueued it.
+        is_input: whether it was stored only because another task takes its output.
+        is_input_of_root: whether it is an input that has never had a parent, or a child that was dropped.
+        inherits_group: whether it got its group from its first user or from the task that added it.
+        dependencies: those that it was stored with, and those that the queue has added before it became a parent.
+        later: those that the queue has added since.
+        turn: the dependencies that it has from its user.
+        has_turn_time: whether `due` is from its user.
+        behind: the other dependencies that the queue has added.
+        follows: the holder of its key that it was stored behind.
+        outlasts: the tasks of its tree that it waits for before it ends.
+        held_with_owner: whether its hold is not its own.
+        held_spawns: what it has spawned while it was held.
+        tolerated: those of them whose failure gives a default.
+        inputs: the outputs that it takes.
+        argument: what the handler of its last attempt has got for them.
+        children: the outputs that its handler has returned.
+        parent: the task that has stored it as a child, or as the input of one.
+        due: the earliest start.
+        expires: when it is cancelled unless it has started.
+        asked_to_stop: whether a running one was cancelled.
+        with_parent: whether that, or its end, came from an ancestor; it stays when the request is withdrawn.
+        is_interrupted: whether a hold is stopping its handler; not stored.
+        is_forced: whether its coroutine is being cancelled too; not stored.
+        planned_at: when its retry was given its time; None for a postponement.
+        brought_forward: how often `retry` or `reschedule` has set its time, which is a write even if that stays.
+        references: for each that its handlers have taken, its text if S9.3 gives one.
+        reference: the index among them of its last hand-off, until the next start.
+        was_set_back: whether its count of attempts has ever gone back.
+        steps: the stored results by name.
+        steps_used: the names that this attempt has used.
+        reason: the type of the last recorded failure.
+        is_unstorable: whether it has failed because the tasks that it would add were refused.
+        roots: the tasks at the root of the cascade that ended it; several when they ended together.
+        is_confirmed: whether a caller has cancelled it by its id after that cascade.
+        is_run: whether a schedule has made it.
+        every: the interval of the schedule `node.name`, while this is its planned run.
+        written_at: when that planned run was last changed.
+        planned_for: the time of a run.
+        is_extra: whether `reschedule` has made this run.
+        claimed_priority: its priority when its last attempt began; not stored.
+    """
+
+    id: str
+    node: Node
+    place: tuple[datetime, int | None, str]
+    is_from_elsewhere: bool
+    dependencies: tuple[str, ...]
+    status: str
+    due: datetime | None
+    expires: datetime | None
+    is_input: bool = False
+    is_input_of_root: bool = False
+    inherits_group: bool = False
+    later: tuple[str, ...] = ()
+    turn: frozenset[str] = frozenset()
+    has_turn_time: bool = False
+    behind: frozenset[str] = frozenset()
+    follows: str | None = None
+    outlasts: frozenset[str] = frozenset()
+    held_with_owner: bool = False
+    held_spawns: frozenset[str] = frozenset()
+    tolerated: frozenset[str] = frozenset()
+    inputs: tuple[Use, ...] = ()
+    argument: Any = None
+    children: tuple[Use, ...] = ()
+    parent: str | None = None
+    attempts: int = 0
+    interruptions: int = 0
+    asked_to_stop: bool = False
+    with_parent: bool = False
+    is_interrupted: bool = attrs.field(default=False, eq=False)
+    is_forced: bool = attrs.field(default=False, eq=False)
+    planned_at: datetime | None = None
+    ended_at: datetime | None = None
+    brought_forward: int = 0
+    held: bool = False
+    has_started: bool = False
+    was_set_back: bool = False
+    references: tuple[str | None, ...] = ()
+    reference: int | None = None
+    result: Any = None
+    steps: Mapping[str, str] = attrs.Factory(dict)
+    steps_used: tuple[str, ...] = ()
+    reason: str | None = None
+    is_unstorable: bool = False
+    roots: frozenset[str] = frozenset()
+    is_confirmed: bool = False
+    is_run: bool = False
+    every: timedelta | None = None
+    written_at: datetime | None = None
+    planned_for: datetime | None = None
+    is_extra: bool = False
+    claimed_priority: int = attrs.field(default=0, eq=False)
+
+    @property
+    def depends_on(self) -> tuple[str, ...]:
+        """Its dependencies, and then its children."""
+        return tuple(dict.fromkeys([*self.dependencies, *(use.task for use in self.children), *self.later]))
+
+    @property
+    def outputs(self) -> set[str]:
+        """The tasks whose results it still has to read."""
+        return {use.task for use in self.children or self.inputs}
+
+    @property
+    def needed(self) -> set[str]:
+        """The tasks whose failure ends it (S4.3, S22.10, S23.4)."""
+        if self.children:
+            return {use.task for use in self.children if not use.has_default}
+        return set() if self.node.policy == "run" else set(self.dependencies) - self.tolerated
+
+    @property
+    def taken(self) -> set[str]:
+        """The tasks whose outputs it takes: its inputs and its children."""
+        return {use.task for use in (*self.inputs, *self.children)}
+
+    @property
+    def is_owned(self) -> bool:
+        """Whether it belongs to those that take its output (S23.7)."""
+        return (self.is_input_of_root or bool(self.parent)) and not (
+            self.node.key or self.node.deduplication_key
+        )
+
+    @property
+    def waits_for_turn(self) -> bool:
+        """Whether it has not started, and has a time or dependencies from its user (S23.13)."""
+        return (
+            self.status in ("pending", "waiting")
+            and not self.children
+            and bool(self.turn or self.has_turn_time)
+        )
+
+    @property
+    def is_set_aside(self) -> bool:
+        """Whether a new user revives it (S23.14)."""
+        return self.can_resume or (self.is_active and (self.held_with_owner or self.waits_for_turn))
+
+    def wait_behind(self, ids: Iterable[str]) -> None:
+        """Wait until some tasks have ended, however they end."""
+        added = tuple(one for one in ids if one not in self.depends_on)
+        self.behind |= set(added)
+        self.tolerated |= set(added)
+        if self.children:
+            self.later += added
+        else:
+            self.dependencies += added
+
+    @property
+    def error_type(self) -> str | None:
+        """The type that its last failure shows (S6.11)."""
+        is_replaced = self.is_confirmed and self.reason == "DependencyFailedError"
+        return "TaskCancelledError" if is_replaced else self.reason
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it may still come to an end."""
+        return self.status in ACTIVE
+
+    @property
+    def can_resume(self) -> bool:
+        """Whether it comes back with a task that depends on it (S23.6)."""
+        return self.with_parent and (self.status == "cancelled" or (self.holds_slot and self.asked_to_stop))
+
+    @property
+    def holds_slot(self) -> bool:
+        """Whether its handler is at work (S3.3)."""
+        return self.status == "running" and self.reference is None
+
+
+class Oracle:
+    """The tasks of one queue.
+
+    Args:
+        now: the time.
+        slots: how many handlers run at once.
+        is_prompt: whether the storage can tell when the next task expires; otherwise one that has is cancelled
+            when it would start or is judged (S8.2).
+        keeps_children: whether the storage declares `Capability.CHILDREN`.
+        captured: what `capture` returns.
+
+    Attributes:
+        events: what is announced, as names of events and ids, in an order that fits.
+        elapsed: the time that has passed, whatever the clock was set to (S12.4).
+    """
+
+    def __init__(
+        self, now: datetime, *, slots: int, is_prompt: bool, keeps_children: bool, captured: Mapping[str, str]
+    ) -> None:
+        self.now = now
+        self.items: dict[str, Item] = {}
+        self.events: list[tuple[str, str]] = []
+        self.is_paused = False
+        self.is_gate_open = True
+        self.elapsed = timedelta(0)
+        self._rated_starts: list[timedelta] = []
+        self._slots = slots
+        self._is_prompt = is_prompt
+        self._keeps_children = keeps_children
+        self._captured = captured
+        self._newest: dict[bool, datetime] = {}
+        self._sequences: Mapping[str, int] = {}
+        self._causes: Mapping[str, str | None] = {}
+        self._stopping: set[tuple[str, str]] = set()
+        self._left_to_consumer: set[str] = set()
+        self._expired: list[str] = []
+        self._passed_over: set[str] = set()
+
+    def saved(self) -> dict[str, Item]:
+        """Return the tasks as they are now, to compare with or to go back to."""
+        return {task_id: copy.copy(item) for task_id, item in self.items.items()}
+
+    def go_back(self, items: dict[str, Item], announced: int) -> None:
+        """Undo all that has happened since the tasks were saved and there were so many events."""
+        self.items = items
+        del self.events[announced:]
+
+    @property
+    def running(self) -> list[str]:
+        """The ids of tasks whose handlers are at work."""
+        return [item.id for item in self.items.values() if item.holds_slot]
+
+    def next_moment(self) -> datetime | None:
+        """Return when something may happen next by itself."""
+        times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
+        times += [self.now + (start + RATE_SPAN - self.elapsed) for start in self._rated_starts]
+        return min((time for time in times if time is not None and time > self.now), default=None)
+
+    # What callers do.
+
+    def enqueue(self, plan: Plan, *, elsewhere: bool) -> dict[str, str]:
+        """S2.6, S22.9: return the ids of the tasks that were asked for."""
+        stands_for = self._store(plan, self.created_at(elsewhere=elsewhere), elsewhere=elsewhere)
+        return {name: stands_for[name] for name in plan.asked}
+
+    def created_at(self, *, elsewhere: bool) -> datetime:
+        """S1.9: return the time of creation for a call."""
+        self._newest[elsewhere] = max(self.now, self._newest.get(elsewhere, self.now))
+        return self._newest[elsewhere]
+
+    def _store(
+        self, plan: Plan, created: datetime, *, elsewhere: bool = False, by: Item | None = None
+    ) -> dict[str, str]:
+        """S2.4, S2.6, S23.5: refuse rings, then missing dependencies; store all; return the id for each name."""
+        nodes, parents = _with_inheritance(plan, by, self._captured)
+        held = by is not None and by.held
+        first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
+        stands_for, names, follows = self._fold(plan, first, by, may_settle=self._is_prompt or not elsewhere)
+        idle = {one for one in stands_for.values() if one in self.items and self.items[one].is_set_aside}
+        new: dict[str, Item] = {}
+        for name in names:
+            node, task_id = nodes[name], plan.ids[name]
+            inputs = _with_ids(node.inputs, stands_for)
+            named = [stands_for.get(other, other) for other in node.depends_on]
+            dependencies = tuple(dict.fromkeys([*named, *(use.task for use in inputs)]))
+            new[task_id] = Item(
+                id=task_id,
+                node=node,
+                place=(created, None, task_id),
+                is_from_elsewhere=elsewhere,
+                is_input=name not in first,
+                is_input_of_root=name not in first and parents[name] is None,
+                inherits_group=node.group is not None and plan.nodes[name].group is None,
+                follows=follows.get(name),
+                held=held,
+                held_with_owner=held,
+                dependencies=dependencies,
+                inputs=inputs,
+                tolerated=frozenset(dependencies).difference(named, _without_default(inputs)),
+                parent=parents[name],
+                status="waiting" if dependencies else "pending",
+                due=None if node.delay is None else self.now + node.delay,
+                expires=None if node.expires_in is None else self.now + node.expires_in,
+            )
+            if name in follows and self._keeps_children:
+                new[task_id].wait_behind([follows[name]])
+            elif name in follows:
+                new[task_id].dependencies = tuple(dict.fromkeys([*dependencies, follows[name]]))
+        if _has_ring({item.id: item.depends_on for item in new.values()}):
+            raise RefusedError("DependencyCycleError")
+        self._give_turns(new, stands_for, {plan.ids[name] for name in plan.asked})
+        for item in new.values():
+            item.status = "waiting" if item.depends_on else "pending"
+        everything = self.items | new
+        if any(other not in everything for item in new.values() for other in item.depends_on):
+            raise RefusedError("TaskNotFoundError")
+        edges = {item.id: item.depends_on for item in everything.values() if item.status != "completed"}
+        if by is not None:
+            edges[by.id] += tuple(stands_for[use.task] for use in plan.returned)
+        if _has_ring(edges):
+            raise RefusedError("DependencyCycleError")
+        self.items |= new
+        self.events += [("TaskEnqueued", task_id) for task_id in new]
+        if held:
+            by.held_spawns |= {plan.ids[name] for name in plan.asked} & new.keys()
+        taken = {one for item in new.values() for one in item.taken} | {
+            stands_for[use.task] for use in plan.returned
+        }
+        if idle or elsewhere:
+            self._left_to_consumer = {one for one in idle & taken if self.items[one].can_resume}
+            while self._judge(new):
+                pass
+            self._left_to_consumer = set()
+        if not elsewhere:
+            self._revive(
+                [one for one in dict.fromkeys(stands_for[use.task] for use in plan.returned) if one in idle],
+                held=held,
+            )
+            for node in (nodes[name] for name in plan.asked if stands_for[name] in idle):
+                others = {stands_for.get(one, one) for one in node.depends_on}
+                at = node.delay and self.now + node.delay
+                self._revive_after([stands_for[node.name]], at, others, others, node.policy, held=held)
+        for item in new.values():
+            if item.status == "waiting" and (elsewhere or item.taken & idle):
+                self._revive_for(item)
+        return stands_for
+
+    def _give_turns(
+        self, new: Mapping[str, Item], stands_for: Mapping[str, str], asked: Collection[str]
+    ) -> None:
+        """S23.13: each input waits for the turn of its first user."""
+
+        def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...], tuple[str, ...]]:
+            behind = (item.follows,) if item.follows and self._keeps_children else ()
+            if item.id in asked and item.node.is_turn_beside and item.inputs:
+                return (
+                    item.due,
+                    tuple(dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)),
+                    behind,
+                )
+            return None, (), behind
+
+        turns = {item.id: own_turn(item) for item in new.values()}
+        order: list[Item] = []
+
+        def visit(item: Item) -> None:
+            for one in item.depends_on:
+                if one in new:
+                    visit(new[one])
+            if all(item is not other for other in order):
+                order.append(item)
+
+        def needs(item: Item, other: Item) -> bool:
+            return item is other or any(needs(new[one], other) for one in item.needed if one in new)
+
+        def pass_down(
+            root: Item, user: Item, at: datetime | None, after: tuple[str, ...], behind: tuple[str, ...]
+        ) -> None:
+            inputs = [
+                new[one]
+                for one in dict.fromkeys(use.task for use in user.inputs)
+                if one in new and new[one].is_input
+            ]
+            fresh = [
+                item
+                for item in inputs
+                if first_users.setdefault(item.id, (root, after))[0] is root and item.id in left
+            ]
+            left.difference_update(item.id for item in fresh)
+            for item in reversed(inputs):
+                first, strict = first_users[item.id]
+                if any(item is one for one in fresh):
+                    added = tuple(one for one in dict.fromkeys(after + behind) if one not in item.depends_on)
+                    item.dependencies, item.turn = added + item.dependencies, frozenset(added)
+                    item.tolerated |= set(added) - set(after)
+                    item.has_turn_time = bool(at) and not item.due
+                    item.due = max(filter(None, (at, item.due)), default=None)
+                    pass_down(root, item, at, after, behind + turns[item.id][2])
+                elif (
+                    self._keeps_children
+                    and not set(strict) <= set(turns[root.id][1])
+                    and not needs(root, first)
+                ):
+                    item.tolerated |= item.turn
+                    pass_down(root, item, at, after, behind)
+
+        first_users: dict[str, tuple[Item, tuple[str, ...]]] = {}
+        for one in sorted(
+            new, key=lambda one: (turns[one][0] or self.now, bool(turns[one][1] or turns[one][2]))
+        ):
+            visit(new[one])
+        left = {item.id for item in new.values() if item.is_input}
+        for item in order:
+            if not item.is_input:
+                pass_down(item, item, *turns[item.id])
+
+    def _revive_for(self, item: Item) -> None:
+        """S23.14."""
+        ids = sorted(
+            one for one in item.taken if self.items[one].is_set_aside and not self.items[one].is_owned
+        )
+        if item.parent:
+            self._revive(ids, shares=item.turn | item.behind, held=item.held)
+        else:
+            others, at = (
+                set(item.depends_on) - item.taken,
+                item.due if item.due and item.due > self.now else None,
+            )
+            self._revive_after(ids, at, others, others - item.tolerated, item.node.policy, held=item.held)
+
+    def _revive_after(self, ids, at, others: set[str], awaited: set[str], policy: str, *, held: bool) -> None:
+        if policy == "run" or all(self._state(one) in (*ACTIVE, "completed") for one in awaited):
+            active = [self.items[one] for one in awaited if self._state(one) in ACTIVE]
+            before = active + self._below(active, lambda one: one.is_active, lambda one: one.needed)
+            shares = others.union(*(one.needed for one in before if not one.outlasts))
+            resumed = self._revive(ids, at, bool(active), shares, held=held)
+            turn = [self.items[one] for one in sorted(others) if self._state(one) in ACTIVE]
+            first = turn + [item for item in resumed if item.children]
+            first += self._below(first, lambda one: one.status != "completed", lambda one: one.depends_on)
+            for item in resumed if at or others else ():
+                if item.is_active and all(item is not one for one in first):
+                    added = tuple(one.id for one in turn if one.id not in item.depends_on)
+                    item.dependencies, item.turn = added + item.dependencies, item.turn.union(added)
+                    item.tolerated |= {one for one in added if policy == "run" or one not in awaited}
+                    item.has_turn_time = bool(at) and not item.due
+                    item.due = max(filter(None, (at, item.due)), default=None)
+                    item.status = "waiting" if added else item.status
+
+    def _revive(self, ids, at=None, is_after=False, shares=frozenset(), *, held) -> list[Item]:
+        """S23.14: for a new task that needs some tasks at a time, after others, or at once; return the resumed ones."""
+        items = [self.items[one] for one in ids]
+        cancelled = [item for item in self.items.values() if item.status == "cancelled"]
+        self._resume([item for item in items if item.can_resume], with_causes=False)
+        resumed = {item.id: item for item in cancelled if item.status != "cancelled"}
+        for item in resumed.values():
+            # S6.7: it keeps its own time, but not that of its first user.
+            item.due = None if item.has_turn_time else item.due
+        if not held:
+            self._release_all([item for item in items if item.is_active and item.held_with_owner])
+        delayed = [item for item in items if item.waits_for_turn or item.id in resumed]
+        delayed += self._below(delayed, lambda item: item.waits_for_turn or item.id in resumed)
+        delayed = [item for item in delayed if item.waits_for_turn]
+        for item in delayed:
+            edges = item.turn.difference(shares, *(one.behind for one in delayed))
+            if (at or is_after) and self._keeps_children:
+                item.tolerated |= edges
+            else:
+                item.dependencies = tuple(one for one in item.dependencies if one not in edges)
+                item.tolerated, item.turn = item.tolerated - edges, item.turn - edges
+            if item.has_turn_time and item.due and not is_after:
+                item.due = at and min(at, item.due)
+        return list(resumed.values())
+
+    def _will_do_the_work(self, holder: Item, node: Node, spawner: Item | None) -> bool:
+        """S2.10."""
+        tree = [holder, *self._below([holder])]
+        has_begun = any(
+            one.status == "running" or one.children or one.steps or not one.is_active for one in tree
+        )
+        needed = self._below([holder], lambda one: one.is_active, lambda one: one.outputs & one.needed)
+        return not (
+            any(one.asked_to_stop or one.outlasts for one in (holder, *needed))
+            or any(one is spawner for one in tree)
+            or (has_begun and not node.deduplicate_running)
+        )
+
+    def _fold(
+        self, plan: Plan, first: list[str], by: Item | None, *, may_settle: bool
+    ) -> tuple[dict[str, str], list[str], dict[str, str]]:
+        """S2.3, S2.11, S22.6, S22.11: return the id for each name, the new names, and whom some of these follow."""
+        follows: dict[str, str] = {}
+        stands_for: dict[str, str] = {}
+        holders: dict[str, str] = {}
+        types = {item.id: item.node.type for item in self.items.values()}
+        names, new, used = list(first), [], {use.task for use in plan.returned}
+        for name in names:
+            node, task_id = plan.nodes[name], plan.ids[name]
+            if key := node.deduplication_key:
+                if key not in holders and (holder := self._holder(key, may_settle=may_settle)):
+                    if self._will_do_the_work(self.items[holder], node, by):
+                        holders[key] = holder
+                    else:
+                        follows[name] = holder
+                task_id = holders.setdefault(key, task_id)
+            stands_for[name] = task_id
+            if task_id not in types:
+                types[task_id] = node.type
+                new.append(name)
+                used |= {use.task for use in node.inputs}
+                names += dict.fromkeys(use.task for use in node.inputs if use.task not in names)
+                if not self._keeps_children and any(
+                    use.task not in _without_default(node.inputs) for use in node.inputs
+                ):
+                    raise RefusedError("NotImplementedError")
+        if any(types[stands_for[name]] != plan.nodes[name].type for name in used):
+            raise RefusedError("TaskStateError")
+        return stands_for, new, follows
+
+    def learn_sequences(self, sequences: Mapping[str, int]) -> None:
+        """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
+        # Kept for the runs that the queue has planned already and the oracle is about to.
+        self._sequences = sequences
+        last = {False: -1, True: -1}
+        for item in self.items.values():
+            if item.place[1] is None:
+                item.place = (item.place[0], sequences[item.id], item.id)
+            if item.is_run:
+                # S18.6, whichever queue has planned the next.
+                following = sequences.get(_next_run_id(item))
+                assert following is None or following > item.place[1]
+            # No clause orders the inputs of a call.
+            elif not item.is_input:
+                assert item.place[1] > last[item.is_from_elsewhere]
+                last[item.is_from_elsewhere] = item.place[1]
+
+    def schedule(self, node: Node, every: timedelta, task_id: str) -> datetime:
+        """S18.1, S18.2: return the time of the next run; the node has the name of the schedule."""
+        run = self.planned_run(node.name)
+        if run is None:
+            self._add_run(task_id, node, every, due=self.now + every, created=self.now)
+            return self.now + every
+        before = copy.copy(run)
+        keeps_time = run.every == every and not self._is_misplanned(run)
+        run.node, run.every = node, every
+        run.place = (min(run.place[0], self.now), *run.place[1:])
+        self._set_time(run, run.due if keeps_time else self.now + every)
+        if run != before:
+            run.written_at = self.now
+        return run.due
+
+    def unschedule(self, name: str) -> bool:
+        """S18.6."""
+        if run := self.planned_run(name):
+            run.every = None
+            self._cancel([run], force=False)
+        return run is not None
+
+    def replan(self) -> None:
+        """S12.5: a retry or a run that was planned by a clock that was ahead gets its wait from now on."""
+        now = self.now
+        for item in self.items.values():
+            if item.status == "retryScheduled" and item.planned_at and min(item.due, item.planned_at) > now:
+                item.due, item.planned_at = now + max(timedelta(0), item.due - item.planned_at), now
+            if item.every and self._is_misplanned(item):
+                item.place, item.written_at = (now, *item.place[1:]), now
+                self._set_time(item, now + item.every)
+
+    def cancel(self, task_id: str, *, force: bool) -> bool:
+        """S6.1, S6.11, S23.7."""
+        item = self._known(task_id)
+        if (item.status, item.error_type) == ("cancelled", "DependencyFailedError"):
+            cause, on_purpose = (
+                self.items.get(self._causes[task_id]),
+                ("TaskCancelledError", "TaskExpiredError"),
+            )
+            if cause and cause.status != "cancelled" and cause.error_type not in on_purpose:
+                item.is_confirmed, item.with_parent = True, False
+        is_in_time = item.status not in ("completed", "failed")
+        self._cancel_trees([item], force=force)
+        return is_in_time
+
+    def learn_causes(self, causes: Mapping[str, str | None]) -> None:
+        """S4.5: of several tasks that have ended together, any may be named as the cause."""
+        self._causes = causes
+
+    def cancel_group(self, group: str) -> int:
+        """S6.2, S23.7."""
+        members = self._chosen(None, group)
+        active = {item.id for item in members if item.is_active}
+        return len(active & self._cancel_trees(members, is_group=True))
+
+    def _below(
+        self, roots: Sequence[Item], follows=lambda item: item.is_owned, edges=lambda item: item.taken
+    ):
+        """S23.7: the trees of some tasks, without these."""
+        found = {item.id: item for item in roots}
+        while more := {
+            one: self.items[one]
+            for item in found.values()
+            for one in edges(item)
+            if one in self.items and one not in found and follows(self.items[one])
+        }:
+            found |= more
+        return list(found.values())[len(roots) :]
+
+    def _reach(
+        self, chosen: Sequence[Item], *, is_group: bool, counts=lambda _: True
+    ) -> tuple[list[Item], set[str]]:
+        """S23.7: return what a cancel or a hold applies to, and the ids of those that it reaches only with another."""
+        tree = {item.id: item for item in (*chosen, *self._below(chosen))}
+        named = {item.id for item in chosen if not (is_group and item.inherits_group)}
+        below = {one for item in tree.values() for one in item.taken if one in tree and tree[one].is_owned}
+        going = [item for item in self.items.values() if item.status == "waiting" and item.id not in tree]
+        going, needed = list(filter(counts, going)), set()
+        for item in going:
+            for one in self._needs(item) & tree.keys() - needed:
+                if tree[one].is_active and one != item.follows:
+                    needed.add(one)
+                    going += [] if one in named else [tree[one]]
+        reached = [item for item in tree.values() if item.id in named or item.id not in needed]
+        return reached, ((tree.keys() - named) | (below if is_group else set())) - needed
+
+    def _cancel_trees(
+        self, chosen: Sequence[Item], *, is_group: bool = False, force: bool = False
+    ) -> set[str]:
+        """S23.7, S2.15: again and again, since a task outside may fall too."""
+        done: set[str] = set()
+        while True:
+            reached, with_owner = self._reach(chosen, is_group=is_group)
+            if not (new := [item for item in reached if item.id not in done]):
+                break
+            done |= {item.id for item in new}
+            self._cancel(new, with_owner, force=force)
+            has_spared = any(one.is_active and one.id not in done for one in (*chosen, *self._below(chosen)))
+            while has_spared and self._judge(self.items):
+                pass
+        for item in chosen:
+            if item.id in done and item.node.deduplication_key and self._keeps_children:
+                self._stopping |= {(item.node.deduplication_key, one) for one in self._stopping_below(item)}
+        return done
+
+    def _stopping_below(self, item: Item) -> list[str]:
+        return [one.id for one in self._below([item]) if one.holds_slot and one.asked_to_stop]
+
+    def _held_back(self) -> dict[str, set[str]]:
+        """S2.15: for each task that follows a cancelled holder of a key, the handlers that it has to wait for."""
+        self._stopping = {(key, one) for key, one in self._stopping if one in self.running}
+        found: dict[str, set[str]] = {}
+        for key, old in self._stopping:
+            for holder in self.items.values() if self.items[old].asked_to_stop else ():
+                if holder.node.deduplication_key == key and holder.status in ("pending", "waiting"):
+                    for item in () if holder.children else (holder, *self._below([holder])):
+                        found.setdefault(item.id, set()).add(old)
+        return found
+
+    def learn_dependencies(self, stored: Mapping[str, Sequence[str]]) -> None:
+        """S2.15: the queue may note at any time that a successor has to wait, and must do so before it would start."""
+        for task_id, old in self._held_back().items():
+            item = self.items[task_id]
+            if added := [one for one in stored.get(task_id, ()) if one in old and one not in item.depends_on]:
+                item.wait_behind(added)
+                item.status = "waiting" if item.is_active else item.status
+
+    def learn_outlasted(self, stored: Mapping[str, Sequence[str]]) -> None:
+        """S23.4: a task may also have outlasted a part of its tree that has ended in the same transaction."""
+        for item in self.items.values():
+            if item.node.deduplication_key:
+                ended = {one.id for one in self._below([item]) if not one.is_active}
+                item.wait_behind(one for one in stored.get(item.id, ()) if one in ended)
+
+    def hold(self, task_id: str | None, group: str | None, *, interrupt: bool = False) -> int:
+        """S14.7, S14.15, S23.12."""
+        chosen = self._chosen(task_id, group)
+        reached, with_owner = self._reach(
+            chosen, is_group=group is not None, counts=lambda item: not item.held
+        )
+        count = 0
+        for item in reached:
+            if item.is_active:
+                item.held_with_owner = item.id in with_owner and (item.held_with_owner or not item.held)
+                if not item.held:
+                    item.held, item.written_at, count = True, self.now, count + 1
+                item.is_interrupted |= interrupt and item.holds_slot and item.node.type != "once"
+        return count
+
+    def release(self, task_id: str | None, group: str | None) -> int:
+        """S14.7."""
+        return self._release_all(
+            [
+                item
+                for item in self._chosen(task_id, group)
+                if not (group and item.inherits_group and item.held and not item.held_with_owner)
+            ]
+        )
+
+    def _release_all(self, chosen: Sequence[Item]) -> int:
+        below = self._below(
+            chosen,
+            lambda item: item.held_with_owner or (item.is_owned and not item.held),
+            lambda item: item.taken | item.held_spawns,
+        )
+        items = [
+            item
+            for item in (*chosen, *below)
+            if item.held_spawns or (item.held and item.status != "completed")
+        ]
+        for item in items:
+            item.held, item.held_with_owner, item.held_spawns = False, False, frozenset()
+            item.written_at = self.now
+        return sum(item.is_active for item in items)
+
+    def retry(self, task_id: str, **options: bool) -> str:
+        """S6.7: a task that a caller has cancelled starts at once, and so do the inputs that have its time."""
+        item = self._known(task_id)
+        is_by_caller = (item.status, item.reason) == ("cancelled", "TaskCancelledError")
+        starts_now = is_by_caller and item.due and not (item.with_parent and item.is_owned)
+        self._retry(task_id, **options)
+        if starts_now:
+            item = self.items[task_id]
+            item.due = None
+            for one in self._below([item], lambda one: one.is_active):
+                one.due = None if one.has_turn_time and one.waits_for_turn else one.due
+        return task_id
+
+    def _retry(
+        self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
+    ) -> str:
+        """S6.3, S6.7, S6.8, S20.4, S23.6."""
+        item = self._known(task_id)
+        if fresh:
+            item.steps = {}
+        if item.status == "retryScheduled":
+            item.due = min(item.due, self.now)
+            item.brought_forward += 1
+            return task_id
+        if item.status not in REOPENABLE:
+            raise RefusedError("TaskStateError")
+        is_strict, causes = causes, causes or bool(item.children)
+        if fresh and item.children:
+            self._start_afresh(item)
+        blockers = self._obstacles(item)
+        has_failed_inputs = bool(blockers) and blockers <= item.taken & self.items.keys()
+        needed = self._with_causes(item) if causes or has_failed_inputs else {task_id}
+        left = set(needed)
+        while (
+            fallen := {
+                other.id
+                for one in (left if dependents or causes else left - {task_id})
+                for other in self._dependents(one)
+                if other.status in REOPENABLE and other.error_type == "DependencyFailedError"
+            }
+            - left
+        ):
+            left |= fallen
+        is_tree = causes or has_failed_inputs
+        before, announced = self.saved(), len(self.events)
+        try:
+            self._reopen_all(task_id, left, needed, needed if is_tree else ())
+            held = {one.node.deduplication_key for one in self.items.values() if one.is_active} - {None}
+            ended = [self.items[one] for one in left - needed if self.items[one].status in REOPENABLE]
+            if is_tree and not is_strict and any(one.node.deduplication_key in held for one in ended):
+                raise RefusedError("TaskStateError")
+        except RefusedError:
+            if is_strict or not is_tree:
+                raise
+            self.go_back(before, announced)
+            own = needed | (left & {one.id for one in self._below([self.items[task_id]])})
+            self._reopen_all(task_id, own, needed, own)
+        return task_id
+
+    def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], one_tree: Collection[str]) -> None:
+        """Reopen each after what it depends on, and refuse if a key is held or a needed task is deleted."""
+        left = {item.id: item for item in (*self._in_order(needed), *self._in_order(ids - needed))}
+
+        def come_back(item: Item) -> None:
+            for other in item.depends_on:
+                if other in left:
+                    come_back(left.pop(other))
+            obstacles = self._obstacles(item)
+            if item.status in REOPENABLE and not obstacles:
+                self._reopen(item, one_tree)
+            elif item.status in REOPENABLE and (
+                item.id == task_id or (item.id in needed and obstacles - item.turn - self.items.keys())
+            ):
+                raise RefusedError("TaskStateError")
+
+        while left:
+            come_back(left.pop(next(iter(left))))
+
+    def _with_causes(self, item: Item) -> set[str]:
+        blockers = [self.items[one] for one in self._blockers(item) - item.turn if one in self.items]
+        return {item.id}.union(*map(self._with_causes, blockers))
+
+    def _resumable(self, item: Item) -> list[Item]:
+        """S23.14."""
+        outputs = [self.items[one] for one in item.depends_on if one in item.outputs and one in self.items]
+        return [one for one in outputs if one.can_resume]
+
+    def _obstacles(self, item: Item) -> set[str]:
+        """S6.3: what keeps a task from being reopened."""
+        return self._blockers(item) - {one.id for one in self._resumable(item)}
+
+    def _with_resumable(self, item: Item) -> set[str]:
+        return {item.id}.union(
+            *(self._with_resumable(one) for one in self._resumable(item) if not one.is_active)
+        )
+
+    def _resume(self, stopped: Sequence[Item], *, with_causes: bool = True) -> None:
+        """S23.14."""
+        for one in stopped:
+            one.asked_to_stop &= not one.is_active
+        below = self._with_causes if with_causes else self._with_resumable
+        found = self._in_order(set().union(*(below(one) for one in stopped if not one.is_active)))
+        before = {item.id: (item.dependencies, item.turn) for item in found}
+        for item in found:
+            lost = set() if item.children else self._blockers(item) & item.turn
+            item.dependencies = tuple(one for one in item.dependencies if one not in lost)
+            item.turn -= lost
+        self._reopen_if_possible(found, set(before))
+        for item in found:
+            if item.status in REOPENABLE:
+                item.dependencies, item.turn = before[item.id]
+
+    def _start_afresh(self, parent: Item) -> None:
+        """S23.6: its own children are cancelled and detached, and the failed keyed ones that it needs reopened."""
+        keyed = [
+            self.items[one] for one in self._with_causes(parent) - {parent.id} if self.items[one].node.key
+        ]
+        reached = self._cancel_trees([parent])
+        while self._judge(self.items):
+            pass
+        stopping = self._stopping_below(parent)
+        for item in self._below([parent]):
+            if item.held_with_owner and (item.id in reached or not item.is_active):
+                parent.held_spawns, item.held_spawns = parent.held_spawns | item.held_spawns, frozenset()
+        parent.children = parent.later = ()
+        parent.behind &= set(parent.dependencies)
+        parent.tolerated &= set(parent.dependencies)
+        parent.wait_behind(sorted(stopping))
+        for item in map(self.items.get, reached):
+            if item.parent == parent.id:
+                item.parent, item.is_input_of_root = None, True
+        needed = self._in_order(set().union(*map(self._with_causes, keyed)))
+        if any(self._blockers(item) - item.turn - self.items.keys() for item in needed):
+            raise RefusedError("TaskStateError")
+        self._reopen_if_possible(needed)
+
+    def replay(self, reason: str, *, dependents: bool) -> tuple[int, int]:
+        """S16.10: return how many were replayed and how many refused."""
+        replayed, refused = 0, []
+        for task_id in [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]:
+            if _dead_reason(self.items[task_id]) == reason:
+                before, announced = self.saved(), len(self.events)
+                try:
+                    self.retry(task_id, dependents=dependents)
+                    replayed += 1
+                except RefusedError:
+                    self.go_back(before, announced)
+                    refused.append(task_id)
+        return replayed, sum(_dead_reason(self.items[task_id]) == reason for task_id in refused)
+
+    def is_ending(self, group: str) -> bool:
+        """Whether a member has been asked to end and still runs."""
+        return any(
+            item.asked_to_stop and item.holds_slot for item in self.items.values() if item.node.group == group
+        )
+
+    def retry_group(self, group: str) -> int:
+        """S6.6, S23.6: the members, the causes of the parents among them, and what fell with any of these."""
+        ended = [item for item in self._in_order(self.items) if item.status in REOPENABLE]
+        members = [item for item in ended if item.node.group == group]
+        causes = set().union(*(self._with_causes(item) for item in members if item.children))
+        left = {item.id: item for item in (*members, *self._in_order(causes))}
+        level = set(left)
+        while level:
+            level = {
+                item.id
+                for item in ended
+                if item.node.group != group
+                and item.id not in left
+                and item.reason == "DependencyFailedError"
+                and not level.isdisjoint(item.depends_on)
+            }
+            left |= {item.id: item for item in ended if item.id in level}
+        self._reopen_if_possible(left.values())
+        return sum(item.status not in REOPENABLE for item in members)
+
+    def _reopen_if_possible(self, items: Iterable[Item], one_tree: Collection[str] = ()) -> None:
+        """Reopen each after what it depends on, unless it is blocked or its key is held."""
+        left = {item.id: item for item in items}
+
+        def come_back(item: Item) -> None:
+            for other in item.depends_on:
+                if other in left:
+                    come_back(left.pop(other))
+            if item.status in REOPENABLE and not self._obstacles(item):
+                with suppress(RefusedError):
+                    self._reopen(item, one_tree)
+
+        while left:
+            come_back(left.pop(next(iter(left))))
+
+    def delete(self, task_id: str) -> None:
+        """S6.4, S23.9."""
+        item = self._known(task_id)
+        is_needed = any(
+            other.status == "waiting" or (other.is_active and task_id in other.outputs)
+            for other in self._dependents(task_id)
+        )
+        if item.is_active or is_needed or self._is_kept_for_group(item):
+            raise RefusedError("TaskStateError")
+        del self.items[task_id]
+
+    def purge(self, status: str) -> int:
+        """S6.4, S23.9."""
+        gone = [
+            item.id
+            for item in self.items.values()
+            if item.status == status
+            and not item.held_spawns
+            and not any(other.is_active for other in self._dependents(item.id))
+            and not self._is_kept_for_group(item)
+        ]
+        for task_id in gone:
+            del self.items[task_id]
+        return len(gone)
+
+    def _is_kept_for_group(self, item: Item) -> bool:
+        """S23.9."""
+        group = item.node.key and item.node.group
+        return bool(group) and any(member.is_active for member in self._chosen(None, group))
+
+    def report(self, task_id: str, reference: int, *, succeeded: bool) -> bool:
+        """S9.2, S9.3."""
+        item = self._known(task_id)
+        if item.reference != reference:
+            raise RefusedError("HandOffError")
+        if item.status != "running":
+            return False
+        if succeeded:
+            item.result = f"{SECRET} reported"
+            self._end(item, "completed")
+        else:
+            self._fail(item, "HandOffError")
+        return True
+
+    # What handlers and processes do.
+
+    def finish(self, task_id: str, how: str, plan: Plan | None = None) -> None:
+        """S5.1, S5.2, S6.1, S9.1, S20.6: a handler returns, raises, hands off or postpones, perhaps with new tasks."""
+        item = self.items[task_id]
+        reference = self.take_reference(task_id) if how == "hand off" else None
+        was_resumed = self._was_resumed(item)
+        if was_resumed and how == "raise":
+            self._requeue(item)
+            return
+        if plan is not None and how != "raise":
+            try:
+                self._add_tasks(item, how, plan)
+            except RefusedError as refused:
+                if was_resumed:
+                    self._requeue(item)
+                else:
+                    self._end(item, "cancelled" if item.asked_to_stop else "failed", refused.args[0])
+                    item.is_unstorable = True
+            if not item.holds_slot:
+                return
+        item.reference = reference
+        if how == "return":
+            item.result = f"{SECRET} of {item.id} in attempt {item.attempts}"
+            self._end(item, "completed")
+        elif how == "raise":
+            self._fail(item, "ValueError")
+        elif item.asked_to_stop:
+            self._end(item, "cancelled", "TaskCancelledError")
+        elif how == "postpone":
+            item.status, item.due, item.was_set_back = "retryScheduled", self.now + POSTPONEMENT, True
+            item.attempts = item.interruptions = 0
+            item.expires = item.planned_at = None
+            self.events.append(("TaskPostponed", item.id))
+        else:
+            self.events.append(("TaskHandedOff", item.id))
+
+    def _add_tasks(self, item: Item, how: str, plan: Plan) -> None:
+        """S23.1, S23.5, S23.7, S23.8."""
+        if plan.returned and how != "return":
+            raise RefusedError("TaskStateError")
+        created, known = self.created_at(elsewhere=False), set(self.items)
+        if item.asked_to_stop:
+            if how == "return":
+                raise RefusedError("TaskCancelledError")
+            return
+        if not self._keeps_children:
+            raise RefusedError("NotImplementedError")
+        stands_for = self._store(plan, created, by=item)
+        if plan.returned:
+            item.children, item.status, item.expires = _with_ids(plan.returned, stands_for), "waiting", None
+        # S2.4: before the next outcome of the same write, which may ask for their keys.
+        while self._judge({item.id, *self.items.keys() - known}):
+            pass
+
+    def take_reference(self, task_id: str) -> int:
+        """S9.3: each is a new one."""
+        item = self.items[task_id]
+        item.references += (None if item.was_set_back else f"{item.id}:{item.attempts}",)
+        return len(item.references) - 1
+
+    def step(self, task_id: str, name: str, value: str | None) -> str:
+        """S20.1: return the answer to a step whose function returns a value, or raises without one."""
+        item = self.items[task_id]
+        if name in item.steps_used:
+            return "ValueError"
+        if name not in item.steps:
+            if value is None:
+                return "ConnectionError"
+            item.steps = {**item.steps, name: value}
+        item.steps_used += (name,)
+        return item.steps[name]
+
+    def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
+        """S5.8."""
+        item = self.items[task_id]
+        own = [one for one in item.depends_on if one not in item.turn | item.behind]
+        if item.node.policy != "run" and None in map(self._state, own):
+            return "TaskNotFoundError"
+        return {
+            one: self.items[one].result for one in {*own, item.follows} if self._state(one) == "completed"
+        }
+
+    def outdated(self, retention: timedelta) -> set[str]:
+        """S6.5, S23.9: return what the queue may delete by itself."""
+        return {
+            item.id
+            for item in self.items.values()
+            if item.status == "completed"
+            and not item.held_spawns
+            and item.ended_at + retention <= self.now
+            and all(other.status == "completed" for other in self._dependents(item.id))
+            and not self._is_kept_for_group(item)
+        }
+
+    def put_back(self) -> None:
+        """S7.11: a stop whose grace is over takes the running attempts back, unless they must not be repeated."""
+        for item in map(self.items.get, self.running):
+            if item.node.type == "once" and not item.asked_to_stop:
+                self._was_resumed(item)
+                self._fail(item, "TaskInterruptedError")
+            else:
+                self._take_back(item)
+
+    def _take_back(self, item: Item) -> None:
+        self._was_resumed(item)
+        if item.asked_to_stop:
+            self._end(item, "cancelled", "TaskCancelledError")
+        else:
+            self._requeue(item)
+
+    @staticmethod
+    def _requeue(item: Item) -> None:
+        item.status, item.was_set_back, item.expires = "pending", True, None
+        item.attempts -= 1
+
+    def change_queue(self) -> None:
+        """S1.9, S14.3: forget what only the memory of a queue holds."""
+        self._newest.clear()
+        self._rated_starts.clear()
+
+    def crash(self) -> None:
+        """S7.2, S7.10: the process ends, and the next one starts."""
+        self.change_queue()
+        for task_id in self.running:
+            item = self.items[task_id]
+            self._was_resumed(item)
+            item.interruptions += 1
+            if item.interruptions > MOST_INTERRUPTIONS and not item.asked_to_stop:
+                self._end(item, "failed", "TaskInterruptedError")
+            elif item.node.type in RERUN and not item.asked_to_stop:
+                self._requeue(item)
+                item.reason = "TaskInterruptedError"
+                self.events.append(("TaskRetryScheduled", item.id))
+            else:
+                self._fail(item, "TaskInterruptedError")
+
+    def rest(
+        self, noticed: Collection[str] = (), *, after_fault: bool = False, went_ahead: Collection[str] = ()
+    ) -> None:
+        """Let everything happen that the clauses have happen now.
+
+        Args:
+            noticed: what a storage that is not prompt is known to have found expired.
+            after_fault: whether a write may have failed. Its claim is then repeated alone, so such a storage ends the
+                expired tasks before that one only at a later claim (S10.5).
+            went_ahead: the tasks that have started, if they may have passed a claim that failed three times (S10.5).
+        """
+        self._passed_over.clear()
+        may_overlook = after_fault and not self._is_prompt
+        overlooked = {item.id for item in self._overdue() if may_overlook and item.id not in noticed}
+        active = [item for item in self.items.values() if item.is_active]
+        last_runs = {item.id for item in active if _is_last_run(item, item.attempts + 1)}
+        if not last_runs.isdisjoint(went_ahead):
+            # S7.18: the task whose claim has failed now has to wait for the one that has passed it.
+            overlooked |= last_runs.difference(went_ahead)
+        for task_id in self.running:
+            if self.items[task_id].is_forced:
+                self._end(self.items[task_id], "cancelled", "CancelledError")
+            elif self.items[task_id].is_interrupted:
+                self._take_back(self.items[task_id])
+        while (
+            self._expire(
+                [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
+            )
+            or self._judge(self.items)
+            or self._cancel_inputs_of_expired(noticed)
+            or self._claim(overlooked)
+        ):
+            pass
+        if self._expire([item for item in self._overdue() if item.id in noticed]):
+            self.rest(after_fault=after_fault)
+        if not self._is_prompt and any(item.id in noticed for item in active):
+            # Such a storage finds expired tasks in an order of its own, so any of them may have come first.
+            blocked = [
+                item for item in active if not item.is_active and item.reason == "DependencyFailedError"
+            ]
+            for item in blocked * len(blocked):
+                item.roots |= self._roots_of(item)
+
+    # The clauses.
+
+    def _overdue(self) -> Iterator[Item]:
+        """S8.1: not started by its time."""
+        for item in self.items.values():
+            unstarted = item.is_active and item.status != "running" and item.attempts == 0
+            if unstarted and item.expires is not None and item.expires <= self.now:
+                yield item
+
+    def _is_judged(self, item: Item, noticed: Collection[str]) -> bool:
+        return item.id in noticed and item.status == "waiting"
+
+    def _expire(self, items: Sequence[Item]) -> bool:
+        for item in items:
+            self._end(item, "cancelled", "TaskExpiredError")
+        self._expired += [item.id for item in items if item.inputs]
+        return bool(items)
+
+    def _cancel_inputs_of_expired(self, noticed: Collection[str] = ()) -> bool:
+        """S23.7: after the dependents have had their verdicts."""
+        while self._expired and self._judge(self.items):
+            pass
+        expired, self._expired = self._expired, []
+        for item in filter(None, map(self.items.get, expired)):
+            if _dead_reason(item) == "expired":
+                # S8.2: a storage that is not prompt may have found an input expired before the task that takes it.
+                inputs = {one.id for one in self._below([item])}.intersection(noticed)
+                has_expired = self._expire([one for one in self._overdue() if one.id in inputs])
+                while has_expired and self._judge(self.items):
+                    pass
+                self._cancel_trees([item])
+        return bool(expired)
+
+    def _judge(self, ids: Collection[str]) -> bool:
+        """S4.1 to S4.5, S23.2, S23.4: give one waiting task its verdict, after those that it depends on."""
+        left = {item.id: item for item in self.items.values() if item.status == "waiting" and item.id in ids}
+        while left:
+            item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
+            if any(self._state(one) in ACTIVE for one in item.outlasts):
+                continue
+            item.outlasts = frozenset()
+            verdict = self._verdict(item)
+            if verdict != "waits" and item in self._overdue():
+                # S8.2: a storage that is not prompt notices it now.
+                return self._expire([item])
+            if verdict != "waits" and self._outlast(item):
+                continue
+            if verdict == "released":
+                self._release(item)
+            elif verdict == "blocked":
+                roots = self._roots_of(item)
+                # S23.13: an input whose turn does not come has no outcome of its own.
+                item.with_parent = (
+                    next(filter(self._blockers(item).__contains__, item.depends_on)) in item.turn
+                )
+                fails = (item.node.policy == "fail" or item.children) and not item.with_parent
+                self._end(item, "failed" if fails else "cancelled", "DependencyFailedError")
+                item.roots = roots
+            if verdict != "waits":
+                return True
+        return False
+
+    def _outlast(self, item: Item) -> bool:
+        """S23.4."""
+        others = [one for one in item.depends_on if one != item.follows]
+        has_failure = any(self._state(one) in (None, *REOPENABLE) for one in others)
+        if item.node.deduplication_key and self._keeps_children and has_failure:
+            item.outlasts = frozenset(one.id for one in self._below([item]) if one.is_active)
+            item.wait_behind(sorted(item.outlasts))
+        return bool(item.outlasts)
+
+    def _roots_of(self, item: Item) -> frozenset[str]:
+        return frozenset().union(
+            *(self.items[one].roots if one in self.items else {one} for one in self._blockers(item))
+        )
+
+    def _release(self, item: Item) -> None:
+        if item.children:
+            item.result = self._filled_in(item.children)
+            self._end(item, "completed")
+        else:
+            item.status = "pending"
+
+    def _filled_in(self, uses: Sequence[Use]) -> Any:
+        """S22.9, S22.10, S23.2."""
+        sources = [self.items[use.task] for use in uses]
+        return nested([source.result if source.status == "completed" else DEFAULT for source in sources])
+
+    def _verdict(self, item: Item) -> str:
+        """S4.2, S4.3."""
+        if self._blockers(item):
+            return "blocked"
+        awaited = item.outputs if item.children else item.depends_on
+        return "waits" if any(self._state(other) in ACTIVE for other in awaited) else "released"
+
+    def _blockers(self, item: Item) -> set[str]:
+        """S4.3, S6.7, S22.10, S23.9."""
+        must_exist = item.outputs if item.has_started else item.outputs | item.needed
+        ended = {one for one in item.needed if self._state(one) in REOPENABLE}
+        ended |= {
+            one for one in item.outputs if self._state(one) == "cancelled" and self.items[one].can_resume
+        }
+        if item.is_active or item.has_started or item.reason != "DependencyFailedError":
+            ended.discard(item.follows)
+        return ended | (must_exist - self.items.keys())
+
+    def _needs(self, item: Item) -> set[str]:
+        """S23.7."""
+        return set() if item.outlasts else item.needed | item.outputs
+
+    def _claim(self, without: Collection[str]) -> bool:
+        """S3.1, S3.2, S8.2: the best ready task starts, unless its time is over."""
+        ready = [
+            item
+            for item in self.items.values()
+            if item.status in ("pending", "retryScheduled")
+            and (item.due is None or item.due <= self.now)
+            and not item.held
+            and item.id not in without
+            and item.id not in self._held_back()
+            and self._is_within_limits(item.node)
+        ]
+        if self._keeps_children:
+            # Such a storage takes several claims in one write, which looks only once at a run that has to wait.
+            self._passed_over |= {one.id for one in ready if one.every and self._lets_another_go_first(one)}
+        ready = [item for item in ready if not self._lets_another_go_first(item)]
+        if not ready or self.is_paused or len(self.running) >= self._slots:
+            return False
+        first = min(ready, key=lambda item: (item.id in self._passed_over, _rank(item)))
+        self._passed_over = {one for one in self._passed_over if _rank(self.items[one]) < _rank(first)}
+        if first in self._overdue():
+            return self._expire([first])
+        self._plan_next_run(first)
+        first.status = "running"
+        first.attempts += 1
+        first.due = first.reference = None
+        first.argument = self._filled_in(first.inputs) if first.node.type in FUNCTIONS else None
+        first.is_forced = first.is_interrupted = False
+        first.has_started, first.steps_used = True, ()
+        first.claimed_priority = first.node.priority or 0
+        if first.node.type == "rated":
+            self._rated_starts.append(self.elapsed)
+        self.events.append(("TaskStarted", first.id))
+        return True
+
+    def _lets_another_go_first(self, item: Item) -> bool:
+        """S4.10, S7.18, S18.3."""
+        running = [self.items[one] for one in self.running]
+        if _is_last_run(item, item.attempts + 1) and any(_is_last_run(one, one.attempts) for one in running):
+            return True
+        if item.every and item.node.type in ("single", "limited"):
+            runs = [one for one in self.items.values() if one.is_run and one.node.name == item.node.name]
+            return any(one.status == "retryScheduled" and not one.held for one in runs)
+        if item.node.policy != "run":
+            return False
+        own = [self.items[one] for one in set(item.depends_on) - item.turn - item.behind if one in self.items]
+        failed = [one for one in own if one.status in REOPENABLE]
+        failed += self._below(
+            failed,
+            lambda one: one.status in REOPENABLE,
+            lambda one: set(one.depends_on) - one.taken if one.reason == "DependencyFailedError" else (),
+        )
+        failed_work = self._below(failed, lambda one: one.is_owned or one.status != "completed")
+        return any(one.is_active for one in own) or any(
+            one is not item and self._is_at_work(one) for one in failed_work
+        )
+
+    def _is_at_work(self, item: Item) -> bool:
+        """S4.10: it runs, is ready, or waits for a retry."""
+        if item.status not in ("pending", "retryScheduled"):
+            return item.status == "running"
+        if item.held or (item.node.type == "single" and not self.is_gate_open) or item in self._overdue():
+            return False
+        return (item.due or self.now) <= self.now or (item.status == "retryScheduled" and item.attempts > 0)
+
+    def _plan_next_run(self, run: Item) -> None:
+        """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
+        if run.every is not None:
+            due = run.due + run.every
+            while due <= self.now:
+                due += run.every
+            next_id = _next_run_id(run)
+            self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
+            self.items[next_id].held, run.every = run.held, None
+
+    def _add_run(
+        self, task_id: str, node: Node, every: timedelta | None, *, due: datetime, created: datetime
+    ) -> None:
+        self.events.append(("TaskEnqueued", task_id))
+        self.items[task_id] = run = Item(
+            id=task_id,
+            node=node,
+            place=(created, self._sequences.get(task_id), task_id),
+            is_from_elsewhere=False,
+            dependencies=(),
+            status="pending",
+            due=None,
+            expires=None,
+            is_run=True,
+            every=every,
+            written_at=self.now,
+        )
+        self._set_time(run, due)
+
+    @staticmethod
+    def _set_time(run: Item, due: datetime) -> None:
+        run.due, run.expires = due, None if run.node.expires_in is None else due + run.node.expires_in
+        run.planned_for = due
+
+    def planned_run(self, name: str) -> Item | None:
+        """Return the next run of a schedule."""
+        return next((item for item in self.items.values() if item.every and item.node.name == name), None)
+
+    def _is_misplanned(self, run: Item) -> bool:
+        """S12.5, S18.4: written in the future, and more than an interval away."""
+        return max(run.place[0], run.written_at) > self.now and run.due > self.now + run.every
+
+    def _is_within_limits(self, node: Node) -> bool:
+        """S14.1, S14.3, S14.5, S14.10."""
+        type_ = node.type
+        if type_ == "limited":
+            return node.lane is None or all(self.items[one].node.lane != node.lane for one in self.running)
+        if type_ == "single":
+            return self.is_gate_open and all(self.items[one].node.type != type_ for one in self.running)
+        return (
+            type_ != "rated" or sum(self.elapsed - start < RATE_SPAN for start in self._rated_starts) < RATE
+        )
+
+    def _cancel(self, items: Sequence[Item], below: Collection[str] = (), *, force: bool) -> None:
+        for item in items:
+            if item.is_active and not (item.asked_to_stop and item.id in below):
+                item.with_parent = item.id in below
+            if item.holds_slot:
+                item.asked_to_stop = True
+                item.is_forced = force
+            elif item.is_active:
+                self._end(item, "cancelled", "TaskCancelledError")
+
+    def _was_resumed(self, item: Item) -> bool:
+        """S23.6: whether the request to stop an attempt that now ends was withdrawn."""
+        was_resumed = item.with_parent and not item.asked_to_stop
+        item.with_parent &= not was_resumed
+        return was_resumed
+
+    def _fail(self, item: Item, reason: str) -> None:
+        """S5.2."""
+        if item.asked_to_stop:
+            self._end(item, "cancelled", reason)
+        elif item.attempts < item.node.most:
+            item.status = "retryScheduled"
+            item.due, item.planned_at = self.now + item.node.wait, self.now
+            item.reason = reason
+            self.events.append(("TaskRetryScheduled", item.id))
+        else:
+            self._end(item, "failed", reason)
+
+    def _end(self, item: Item, status: str, reason: str | None = None) -> None:
+        self._plan_next_run(item)
+        item.status, item.ended_at, item.outlasts = status, self.now, frozenset()
+        if status == "completed":
+            # Its last failure stays as it is.
+            item.steps = {}
+        else:
+            item.reason, item.roots, item.is_unstorable = reason, frozenset([item.id]), False
+            item.is_confirmed = False
+        self.events.append((f"Task{status.capitalize()}", item.id))
+
+    def _reopen(self, item: Item, one_tree: Collection[str] = ()) -> None:
+        predecessor = None
+        if (key := item.node.deduplication_key) and (holder := self._holder(key)):
+            may_follow = item.node.policy != "run" and (
+                item.has_started or item.reason != "DependencyFailedError"
+            )
+            if item.id in one_tree and holder in one_tree and self._keeps_children:
+                predecessor = self.items[holder]
+            elif holder not in item.behind and not (holder in item.depends_on and may_follow):
+                raise RefusedError("TaskStateError")
+        self._resume(self._resumable(item))
+        if self._blockers(item):
+            raise RefusedError("TaskStateError")
+        item.status = "waiting"
+        item.attempts = item.interruptions = 0
+        item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
+        item.expires = None
+        if item.has_started or (item.due and item.due <= self.now):
+            item.due = None
+        if predecessor and not (item.children and self._verdict(item) == "released"):
+            first = self._below([predecessor], lambda one: one.is_active, lambda one: one.depends_on)
+            for one in self._below([item]):
+                is_unstarted = one.status in ("pending", "waiting") and not one.children
+                if (
+                    is_unstarted
+                    and predecessor.id not in one.depends_on
+                    and all(one is not other for other in first)
+                ):
+                    one.wait_behind([predecessor.id])
+                    one.status = "waiting"
+            item.wait_behind([predecessor.id])
+            item.follows = predecessor.id
+        if self._verdict(item) == "released":
+            self._release(item)
+
+    def _holder(self, key: str, *, may_settle: bool = True) -> str | None:
+        """S2.3, S8.3: a holder that is past its time holds nothing; the consumer settles it to free the key."""
+        active = [
+            item for item in self.items.values() if item.node.deduplication_key == key and item.is_active
+        ]
+        while active:
+            last = next(one for one in active if not any(one.id in other.depends_on for other in active))
+            if last not in self._overdue():
+                return last.id
+            active.remove(last)
+            if may_settle:
+                self._expire([last])
+                self._cancel_inputs_of_expired()
+        return None
+
+    def _known(self, task_id: str) -> Item:
+        if task_id not in self.items:
+            raise RefusedError("TaskNotFoundError")
+        return self.items[task_id]
+
+    def _chosen(self, task_id: str | None, group: str | None) -> list[Item]:
+        if task_id is not None:
+            return [self._known(task_id)]
+        return [item for item in self.items.values() if item.node.group == group]
+
+    def _in_order(self, ids: Iterable[str]) -> list[Item]:
+        return sorted((self.items[one] for one in ids), key=lambda item: item.place)
+
+    def _state(self, task_id: str) -> str | None:
+        if task_id in self._left_to_consumer:
+            return "waiting"
+        return self.items[task_id].status if task_id in self.items else None
+
+    def _dependents(self, task_id: str) -> list[Item]:
+        return [item for item in self.items.values() if task_id in item.depends_on]
+
+
+def _with_inheritance(
+    plan: Plan, by: Item | None, captured: Mapping[str, str]
+) -> tuple[dict[str, Node], dict[str, str | None]]:
+    """S22.9, S23.3, S25.5: return the nodes with what they inherit, and their parents; inputs follow the first user."""
+    group, priority = (by.node.group, by.node.priority) if by else (None, None)
+    metadata = (by.node.metadata or {}) if by else captured
+    if by and by.is_run:
+        group = f"{by.node.name}@{by.planned_for.isoformat(timespec='microseconds')}"
+        group += f"/{by.id}" if by.is_extra else ""
+    passed = {use.task: (group, priority, metadata, by.id) for use in plan.returned}
+    passed |= dict.fromkeys(plan.asked, (group, priority, metadata, None))
+    nodes, parents = {}, {}
+    for name, node in plan.nodes.items():
+        group, priority, metadata, parents[name] = passed[name]
+        group, priority = node.group or group, priority if node.priority is None else node.priority
+        metadata = {**metadata, **(node.metadata or {})}
+        nodes[name] = attrs.evolve(node, group=group, priority=priority, metadata=metadata)
+        for use in node.inputs:
+            passed.setdefault(use.task, (group, priority, metadata, parents[name]))
+    return nodes, parents
+
+
+def _with_ids(uses: Sequence[Use], stands_for: Mapping[str, str]) -> tuple[Use, ...]:
+    return tuple(Use(stands_for[use.task], use.has_default) for use in uses)
+
+
+def _without_default(uses: Sequence[Use]) -> set[str]:
+    return {use.task for use in uses if not use.has_default}
+
+
+def _dead_reason(item: Item) -> str | None:
+    """S16.9."""
+    if item.status != "failed":
+        return "expired" if (item.status, item.reason) == ("cancelled", "TaskExpiredError") else None
+    if item.is_unstorable:
+        return "payload"
+    by_attempts = "refused" if item.attempts < item.node.most else "attempts"
+    return {"DependencyFailedError": "dependency", "TaskInterruptedError": "interrupted"}.get(
+        item.reason, by_attempts
+    )
+
+
+def _rank(item: Item) -> tuple:
+    """S3.1."""
+    return -(item.node.priority or 0), item.place
+
+
+def _is_last_run(item: Item, attempt: int) -> bool:
+    """S7.18: it was interrupted before, and one more interruption would fail it."""
+    is_last_attempt = item.node.type not in RERUN and attempt >= item.node.most
+    return item.interruptions > 0 and (is_last_attempt or item.interruptions >= MOST_INTERRUPTIONS)
+
+
+def _has_ring(edges: Mapping[str, tuple[str, ...]]) -> bool:
+    left = dict(edges)
+    while free := [task_id for task_id, others in left.items() if left.keys().isdisjoint(others)]:
+        for task_id in free:
+            del left[task_id]
+    return bool(left)
+
+
+def _next_run_id(run: Item) -> str:
+    """No clause gives this id, but it can decide the order."""
+    return blake2b(run.id.encode(), digest_size=16).hexdigest()

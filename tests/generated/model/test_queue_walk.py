@@ -1,0 +1,69 @@
+"""Random walks of whole queues, compared with each other and with the clauses after every step."""
+
+import pytest
+
+from durable_queue import DurableQueue
+from tests.generated.model import cases
+from tests.generated.model.changes import Call, story_of_changes
+from tests.generated.model.oracle import Oracle
+from tests.generated.model.plans import Node
+from tests.generated.model.stories import Event
+from tests.generated.model.walk import go, tell_stories
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.usefixtures("unfrozen_heap")
+def test_three_queues_and_the_clauses_agree_after_every_step():
+    """S3, S4, S6, S7.2, S7.11, S10.1, S14, S18, S19.1, S19.3, S20, S22, S23, S25.5, S27.3, S27.5, S27.7.
+
+    In any order, on each storage.
+    """
+    go(walks=17, steps=30)
+
+
+def test_trees_live_as_the_clauses_say():
+    """S14.10, S16.10, S22.6, S22.9, S22.10, S22.11, S23: whatever handlers return and operators do."""
+    tell_stories(range(1, 31))
+
+
+def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say():
+    """S2.16, S2.17, S2.20, S6.12, S6.13, S6.14: in each case that `cases` lists."""
+    reached = tell_stories(range(1, 21), draw=story_of_changes)
+
+    assert [case for case in cases.ALL if not reached[case]] == []
+
+
+def test_a_task_does_not_outlast_one_that_fell_in_the_same_cascade():
+    """S23.4: it would go on waiting for that task after a retry."""
+    tell_stories([3781])
+
+
+def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_key():
+    """S4.10, S14.12."""
+    tell_stories([640405])
+
+
+def test_the_input_of_a_child_with_a_key_spawns_no_successor():
+    """S2.10: that input has a parent, but is not in the tree of the parent."""
+    tell_stories([640509])
+
+
+def test_the_law_alone_finds_a_call_that_is_dropped(monkeypatch):
+    enqueue = DurableQueue.enqueue
+    monkeypatch.setattr(
+        DurableQueue,
+        "enqueue",
+        lambda self, task, **options: enqueue(self, task, **options | {"replace": False}),
+    )
+    call = Event("change", change=Call(Node(name="call", deduplication_key="d1")))
+    with pytest.raises(AssertionError, match="t0 has run, and is said to have new arguments"):
+        tell_stories([1], draw=lambda number, length: [call, call])
+
+
+@pytest.mark.usefixtures("unfrozen_heap")
+def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
+    monkeypatch.setattr(Oracle, "rest", lambda self, noticed, **how: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        go(walks=1, steps=1)
+    assert capsys.readouterr().out.count("This walk went wrong:\nstate.open(") == 1

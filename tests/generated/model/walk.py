@@ -1,0 +1,975 @@
+"""The rules of the walk: whatever users, handlers, clocks, disks and processes do, in any order."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import traceback
+from collections import Counter
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, nullcontext
+from datetime import datetime, timedelta
+from functools import partial, wraps
+from itertools import count
+from random import Random
+from typing import Any, TypeVar
+from unittest.mock import patch
+
+import attrs
+from hypothesis import HealthCheck, Phase, seed, settings, stateful
+from hypothesis import strategies as st
+from hypothesis.errors import HypothesisException
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    precondition,
+    run_state_machine_as_test,
+)
+
+from durable_queue import (
+    DeadReason,
+    DurableQueue,
+    MemoryQueueStorage,
+    QueueStorage,
+    RetryPolicy,
+    StoredTask,
+    TaskStatus,
+)
+from tests.generated.model import asking, cases
+from tests.generated.model.changes import BETWEEN, Call, Move, story_of_changes
+from tests.generated.model.changing import ChangingOracle
+from tests.generated.model.databases import Database, sqlite_file
+from tests.generated.model.oracle import REOPENABLE, Item
+from tests.generated.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan, Use
+from tests.generated.model.secrecy import WHEN
+from tests.generated.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
+from tests.generated.model.stories import HOUR, REMEDIES, Event, Growth, story
+from tests.helpers.settling import SettlingLoop
+from tests.helpers.support import ThirteenMethodStorage
+
+T = TypeVar("T")
+
+HOURS = st.integers(1, 3).map(lambda hours: hours * HOUR)
+NAMES = ("n0", "n1", "n2", "n3")
+SCHEDULES = ("s1", "s2")
+
+LONGEST = 20
+"""Seconds after which a step that would never end fails."""
+
+ROUNDS = 100
+"""How many steps may be needed until the last calls have run."""
+
+chances = st.integers(0, 9)
+"""Which task: one of the newest, counted back; the last chance is one that nobody knows."""
+
+faults = st.none() | st.none() | st.builds(Fault, times=st.integers(1, 4), after_commit=st.booleans())
+
+ways = faults | st.just(ELSEWHERE)
+
+
+def noted(method: Callable[..., None]) -> Callable[..., None]:
+    """Keep the calls of a rule, so that a walk can be printed as soon as it goes wrong."""
+
+    @wraps(method)
+    def note(self: QueueWalk, **arguments: Any) -> None:
+        self.trail.append((method.__name__, arguments))
+        length = len(self.trail)
+        try:
+            method(self, **arguments)
+        finally:
+            # The rules that it has called are a part of it.
+            del self.trail[length:]
+
+    return note
+
+
+def rule(**strategies: st.SearchStrategy[Any]) -> Callable[[Callable[..., None]], Any]:
+    """Make a rule whose calls are noted."""
+    return lambda method: stateful.rule(**strategies)(noted(method))
+
+
+@st.composite
+def options(draw: st.DrawFn) -> dict[str, Any]:
+    """Options of one task, mostly left out."""
+    key = draw(st.sampled_from((None,) * 6 + ("k1", "k2", "d1", "d2")))
+    type_ = draw(st.sampled_from(("free", "free", "single", "rated", *FUNCTIONS)))
+    return {
+        "type": type_,
+        "lane": draw(st.sampled_from(("a", "b", None))) if type_ == "limited" else None,
+        "priority": draw(st.sampled_from((None, None, 0, 1, 2))),
+        "policy": draw(st.sampled_from(("cancel", "fail", "run"))),
+        "key": key if key in ("k1", "k2") else None,
+        "deduplication_key": key if key in ("d1", "d2") else None,
+        "group": draw(st.sampled_from((None, None, "g1", "g2"))),
+        "metadata": draw(st.sampled_from((None, None, *METADATA))),
+        "delay": draw(st.none() | st.none() | HOURS),
+        "expires_in": draw(st.none() | st.none() | HOURS),
+        "most": draw(st.integers(1, 3)),
+        "wait": draw(st.just(timedelta(0)) | HOURS),
+    }
+
+
+class QueueWalk(RuleBasedStateMachine):
+    """Does the same to a queue on each kind of storage, and asks an oracle for each what must have come of it."""
+
+    has_gone_wrong = False
+
+    def __init__(self, database: Database = sqlite_file) -> None:
+        super().__init__()
+        self._database = database
+        self.trail: list[tuple[str, dict[str, Any]]] = []
+        self._runner = asyncio.Runner(loop_factory=SettlingLoop)
+        self._stores = ExitStack()
+        self._numbers, self._values, self._versions = count(), count(), count(1)
+        self.cases = cases.Cases()
+        self._is_checked = False
+        self.sides: dict[str, Side] = {}
+
+    @initialize(
+        slots=st.integers(1, 3),
+        retention=st.sampled_from((None, HOUR, 2 * HOUR)),
+        encrypted=st.tuples(*[st.sampled_from(WHEN)] * 3),
+        hooks=st.booleans(),
+    )
+    @noted
+    def open(
+        self,
+        slots: int,
+        retention: timedelta | None,
+        encrypted: Sequence[str],
+        hooks: bool,
+        only_memory: bool = False,
+    ) -> None:
+        """Begin with an empty storage of each kind, or only with the fastest.
+
+        Memory and the database have middleware both or neither, since it shows in the tracebacks that are compared.
+        """
+        make = partial(Side, slots=slots, retention=retention, captures=hooks)
+        complete = partial(make, is_complete=True, has_middleware=hooks)
+        self.sides = {
+            "memory": complete(_kept(MemoryQueueStorage()), encrypted=encrypted[0]),
+            "database": complete(self._stores.enter_context(self._database()), encrypted=encrypted[1]),
+            "thirteen": make(
+                _kept(ThirteenMethodStorage()),
+                is_complete=False,
+                has_middleware=not hooks,
+                encrypted=encrypted[2],
+            ),
+        }
+        if only_memory:
+            self.sides = {"memory": self.sides["memory"]}
+        self._each(lambda side: side.open())
+        self._each(lambda side: side.start(None))
+
+    def teardown(self) -> None:
+        """Close everything; Hypothesis calls it at the end of each walk."""
+        error = sys.exception()
+        if (
+            isinstance(error, Exception)
+            and not isinstance(error, HypothesisException)
+            and not self.has_gone_wrong
+        ):
+            # Shrinking takes minutes, and may end at another fault.
+            QueueWalk.has_gone_wrong = True
+            calls = [f"state.{name}(**{arguments})" for name, arguments in self.trail]
+            print(
+                "This walk went wrong:",
+                *calls,
+                "".join(traceback.format_exception(error, limit=-2)),
+                sep="\n",
+                flush=True,
+            )
+        try:
+            self._each(lambda side: side.close_standby())
+            self._each(lambda side: side.close())
+        finally:
+            self._runner.close()
+            self._stores.close()
+
+    @rule(wanted=options(), behind=st.lists(chances, max_size=3), way=ways)
+    def enqueue(self, wanted: dict[str, Any], behind: list[int], way: Way) -> None:
+        """S2: one task, behind any others."""
+        node = Node(name="n0", depends_on=tuple(map(self._pick, behind)), **wanted)
+        self._enqueue([node], way)
+
+    @rule(
+        wanted=st.lists(options(), min_size=2, max_size=4),
+        edges=st.sets(st.tuples(st.integers(0, 3), st.integers(0, 3)), max_size=5),
+        behind=st.none() | chances,
+        turned=st.sampled_from((False, False, False, True)),
+        way=ways,
+    )
+    def enqueue_graph(
+        self,
+        wanted: list[dict[str, Any]],
+        edges: set[tuple[int, int]],
+        behind: int | None,
+        turned: bool,
+        way: Way,
+    ) -> None:
+        """S2.6: several tasks, of which the first may depend on a stored one; with a ring now and then."""
+        nodes = []
+        for number, fields in enumerate(wanted):
+            others = [
+                NAMES[to]
+                for of, to in sorted(edges)
+                if of == number and to < len(wanted) and (turned or to < of)
+            ]
+            stored = [] if behind is None or number else [self._pick(behind)]
+            nodes.append(Node(name=NAMES[number], depends_on=(*others, *stored), **fields))
+        self._enqueue(nodes, way)
+
+    @rule(events=st.integers(0, 2**32).map(lambda number: story(number, length=8)))
+    def run_tree(self, events: Sequence[Event]) -> None:
+        """S22, S23: calls, children, their outcomes and what an operator does, amid what the other rules have left."""
+        self._in_turn(*(partial(self._play, *event) for event in events))
+
+    @rule(events=st.integers(0, 2**32).map(lambda number: story_of_changes(number, length=10)))
+    def change_the_mind(self, events: Sequence[Event]) -> None:
+        """S2.16, S6.12: calls are replaced and tasks are moved, amid what the other rules have left."""
+        self.run_tree(events=events)
+
+    def _play(
+        self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
+    ) -> None:
+        running, fault = self.sides["memory"].oracle.running, None if way == ELSEWHERE else way
+        self.cases.note_event(what)
+        if what == "change while stopped":
+            way = ELSEWHERE if isinstance(change, Call) else KEYLESS
+            self._while_stopped(partial(self._change, change, which, way, is_stopped=True), fault)
+        elif what == "change":
+            self._change(change, which, way)
+        elif what in REMEDIES or what in BETWEEN:
+            self._remedy(what, which, way, fault)
+        elif what == "enqueue":
+            self._enqueue(self._nodes_of(growth), way, asked=growth.asked)
+        elif what == "defer":
+            if singles := [
+                one for one in running if self.sides["memory"].oracle.items[one].node.type == "single"
+            ]:
+                self._finish(singles, what, fault)
+        elif what == "together":
+            self._finish(running, "return", None, growth)
+        elif running:
+            self._finish([running[which % len(running)]], what, fault, growth)
+
+    def _remedy(self, remedy: str, which: int, way: Way, fault: Fault | None) -> None:
+        def pick(suits: Callable[[Item], object]) -> str:
+            return self._pick(which, suits)
+
+        group = ("g1", "g2")[which % 2]
+        reason = (DeadReason.DEPENDENCY, DeadReason.ATTEMPTS, DeadReason.EXPIRED)[which % 3]
+        parent = pick(lambda item: item.children)
+        user = pick(lambda item: item.taken or item.held_spawns)
+        leaf = pick(lambda item: item.is_active and not item.children)
+        working = pick(lambda item: item.holds_slot)
+        run = attrs.asdict(
+            Node(name="s1", type=("free", "single")[which % 2], expires_in=HOUR * (which % 3) or None)
+        )
+        cancel = partial(self.cancel, which=parent, force=False, way=way)
+        retry = partial(self.retry, dependents=False, causes=False, fresh=False, way=way)
+        delete = partial(self.delete, which=pick(lambda item: not item.is_active))
+        retry_parent = partial(retry, which=pick(lambda item: item.children and item.status in REOPENABLE))
+        retry_leaf = partial(retry, which=pick(lambda item: not item.children and item.status in REOPENABLE))
+        {
+            "cancel": cancel,
+            "force": partial(cancel, force=True),
+            "cancel leaf": partial(cancel, which=leaf),
+            "cancel group": partial(self.cancel_group, group=group, way=way),
+            "hold": partial(self.hold, which=which, way=way),
+            "release": partial(self.release, which=which, way=way),
+            "hold tree": partial(self._hold, user, None, way),
+            "interrupt": partial(self._hold, user, None, None if fault else way, interrupt=True),
+            "release tree": partial(self._release, user, None, way),
+            "hold group": partial(self.hold, which=group, way=way),
+            "release group": partial(self.release, which=group, way=way),
+            "cancel user": partial(cancel, which=user),
+            "retry user": partial(retry, which=pick(lambda item: item.inputs and item.status in REOPENABLE)),
+            "delete": partial(delete, way=way),
+            "purge": partial(self.purge, status="completed", way=way),
+            "purge failed": partial(self.purge, status=REOPENABLE[which % 2], way=way),
+            "retry": retry_parent,
+            "undo": partial(self._in_turn, cancel, partial(retry, which=parent)),
+            "fresh": partial(retry_parent, fresh=True),
+            "retry leaf": retry_leaf,
+            "repair upwards": partial(retry_leaf, dependents=True),
+            "retry causes": partial(retry_leaf, causes=True),
+            "retry group": partial(self.retry_group, group=group, way=way),
+            "replay": partial(self.replay, reason=reason, dependents=which > 2, way=way),
+            "report": partial(self.report, which=0, back=1, succeeded=which > 1, way=way),
+            "wait": partial(self.let_time_pass, delta=2 * HOUR, fault=fault),
+            "crash": partial(self.crash, fault=fault),
+            "stop": partial(self.stop_and_start, handing_off=False, fault=fault),
+            "encrypt": partial(self.turn_encryption_on, fault=fault),
+            "rotate": partial(self.rotate, ends=("return", "raise")[: which % 3], way=way),
+            "keyless cancel": partial(self.cancel_without_a_key, which=leaf, fault=fault),
+            "keyless delete": partial(self._while_stopped, partial(delete, way=KEYLESS), fault),
+            "keyless retry": partial(
+                self.retry_without_a_key, which=which, dependents=which > 2, fresh=False, fault=fault
+            ),
+            "interrupt leaf": partial(self._hold, working, None, None if fault else way, interrupt=True),
+            "cancel running": partial(cancel, which=working),
+            "gate": self.open_or_close_the_gate,
+            "pause": self.pause_or_resume,
+            "clock": partial(self.set_the_clock, delta=(1 + which // 2) * HOUR, sign=(-1, 1)[which % 2]),
+            "standby": lambda: self.sides["memory"].standby or self.add_standby(paused=False),
+            "schedule": partial(
+                self.schedule, name="s1", every=2 * HOUR, wanted=run, holds=which > 3, way=way
+            ),
+            "park": partial(self._replace_a_parked_task, holds=which % 2 == 1, fault=fault),
+        }[remedy]()
+
+    def _change(self, change: Call | Move, which: int, way: Way, *, is_stopped: bool = False) -> None:
+        # Without a mailbox, a call from elsewhere is made through the consumer.
+        counted = None if way == ELSEWHERE and len(self.sides) == 1 else way
+        counted = cases.STOPPED if is_stopped else counted
+        memory = self.sides["memory"]
+        if isinstance(change, Move):
+            task_id, extra_id = self._pick(which, asking.SUITS[change.target]), f"{next(self._numbers):08}"
+            with self.cases.of_move(memory.oracle, task_id, change, counted):
+                self._each(lambda side: asking.reschedule(side, task_id, change, extra_id, way))
+            return
+        version = next(self._versions)
+        node = attrs.evolve(change.node, name=f"call {version}", version=version)
+        plan = Plan.of([node], self._numbers, [node.name])
+        call = change._replace(node=node)
+        with self.cases.of_call(memory.oracle, call, counted, memory.records):
+            self._each(lambda side: asking.enqueue(side, call, plan, way, is_stopped=is_stopped))
+
+    def _replace_a_parked_task(self, *, holds: bool, fault: Fault | None) -> None:
+        """S16.5: a program that lacks the type consumes for a while, and another one goes on replacing."""
+
+        async def restart(side: Side, *, knows_foreign: bool) -> None:
+            await side.stop()
+            side.oracle.knows_foreign = knows_foreign
+            # No clause says whether others go first if the write that ends the parking fails.
+            await side.restart(None if knows_foreign else fault, adds_key=False)
+
+        oracle = self.sides["memory"].oracle
+        if oracle.holders("foreign"):
+            return
+        node = Node(name="call", type="foreign", deduplication_key="foreign", priority=9)
+        replace = partial(self._change, Call(node), 0, ELSEWHERE)
+        self._in_turn(
+            lambda: self._each(partial(restart, knows_foreign=False)),
+            replace,
+            *([lambda: self._hold(oracle.holders("foreign")[0].id, None, None)] if holds else []),
+            replace,
+            lambda: self._each(partial(restart, knows_foreign=True)),
+        )
+
+    def work_off(self) -> None:
+        """Take away all that keeps the last calls from running, and see them end."""
+        memory = self.sides["memory"]
+        self._in_turn(*(partial(self.unschedule, name=name, way=None) for name in SCHEDULES))
+        if not memory.oracle.is_gate_open:
+            self._in_turn(self.open_or_close_the_gate)
+        if memory.oracle.is_paused:
+            self._in_turn(self.pause_or_resume)
+        for _ in range(ROUNDS):
+            if not memory.witness.owed:
+                return
+            active = [task for task in memory.records if not task.status.is_terminal]
+            if held := [task.id for task in active if task.held]:
+                self._release(held[0], None, None)
+            elif self._running():
+                self._finish(self._running(), "return", None)
+            elif handed_off := [task.id for task in active if task.status is TaskStatus.RUNNING]:
+                self.report(which=handed_off[0], back=1, succeeded=True, way=None)
+            else:
+                self.let_time_pass(delta=2 * HOUR, fault=None)
+            self.everything_is_as_it_must_be()
+        raise AssertionError(f"{memory.witness.owed} have the last calls, and never run")
+
+    @rule(
+        wanted=options(),
+        ends=st.lists(st.sampled_from(("return", "raise")), min_size=2, max_size=4),
+        is_deep=st.booleans(),
+        idles=st.booleans(),
+        remedy=st.sampled_from((None, "retry", "purge and retry", "delete")),
+    )
+    def run_join(
+        self, wanted: dict[str, Any], ends: list[str], is_deep: bool, idles: bool, remedy: str | None
+    ) -> None:
+        """S4, S6: a join, some outcomes and what an operator does later, which the other rules seldom put together."""
+        nodes = [
+            Node(name="n0"),
+            Node(name="n1"),
+            Node(name="n2", depends_on=("n1",)),
+            Node(name="n3", depends_on=("n0", "n2" if is_deep else "n1"), **wanted),
+        ]
+        self._enqueue(nodes, None)
+        for how in ends:
+            self.everything_is_as_it_must_be()
+            self._finish(self._running()[:1], how, None)
+        wait = [partial(self.let_time_pass, delta=2 * HOUR, fault=None)] if idles else []
+        retry = partial(self.retry, which=0, dependents=False, causes=True, fresh=False, way=None)
+        remedies = {
+            None: [],
+            "retry": [retry],
+            "purge and retry": [partial(self.purge, status="completed", way=None), retry],
+            "delete": [partial(self.delete, which=0, way=None)],
+        }
+        self._in_turn(*wait, *remedies[remedy], *wait)
+
+    @rule(
+        parts=st.lists(options(), min_size=2, max_size=3),
+        is_direct=st.booleans(),
+        ends=st.lists(st.sampled_from(("raise", "raise", "return", "postpone")), min_size=1, max_size=3),
+    )
+    def run_cleanup(self, parts: list[dict[str, Any]], is_direct: bool, ends: list[str]) -> None:
+        """S4.10: a job with parts of which one may fail, and a cleanup behind the job or behind a later step."""
+        names = NAMES[: len(parts)]
+        nodes = [
+            Node(name="cleanup", policy="run", priority=2, depends_on=("job" if is_direct else "step",)),
+            Node(name="step", depends_on=("job",)),
+            Node(name="job", type="function", inputs=tuple(map(Use, names))),
+            *(
+                Node(name=name, type="function", **{key: part[key] for key in ("delay", "most", "wait")})
+                for name, part in zip(names, parts, strict=True)
+            ),
+        ]
+        self._enqueue(nodes, None, asked=("cleanup", "step", "job"))
+        self._in_turn(*(lambda how=how: self._finish(self._running()[-1:], how, None) for how in ends))
+
+    @rule(name=st.sampled_from(SCHEDULES), wanted=options())
+    def fail_a_run(self, name: str, wanted: dict[str, Any]) -> None:
+        """S18.3: the next run becomes due while a run waits for its retry."""
+        wanted = wanted | {"most": 2, "wait": 3 * HOUR}
+        self._in_turn(
+            partial(self.schedule, name=name, every=HOUR, wanted=wanted, holds=False, way=None),
+            partial(self.let_time_pass, delta=HOUR, fault=None),
+            lambda: self._finish(self._running(), "raise", None),
+            partial(self.let_time_pass, delta=2 * HOUR, fault=None),
+        )
+
+    @precondition(lambda self: self._running())
+    @rule(times=st.integers(2, 3))
+    def crash_repeatedly(self, times: int) -> None:
+        """S7.18."""
+        self._in_turn(*[partial(self.crash, fault=None)] * times)
+
+    @precondition(lambda self: self._running())
+    @rule(
+        which=chances,
+        how=st.sampled_from(("raise", "hand off", "postpone")),
+        cancels=st.booleans(),
+        fresh=st.booleans(),
+        way=ways,
+    )
+    def run_again(self, which: int, how: str, cancels: bool, fresh: bool, way: Way) -> None:
+        """S9.3, S20.4: an attempt with a step, a retry, and the same once more."""
+        for _ in range(2):
+            if running := self._running():
+                task_id = running[which % len(running)]
+                self._in_turn(
+                    partial(self.have_step, which=which, name="a", raises=False, fault=None),
+                    partial(self.finish, which=which, how=how, fault=None),
+                    *([partial(self.cancel, which=task_id, force=False, way=None)] if cancels else []),
+                    partial(self.retry, which=task_id, dependents=True, causes=False, fresh=fresh, way=way),
+                )
+
+    @precondition(lambda self: self._running())
+    @rule(
+        which=chances,
+        name=st.sampled_from(("a", "b")),
+        raises=st.sampled_from((False, False, True)),
+        fault=faults,
+    )
+    def have_step(self, which: int, name: str, raises: bool, fault: Fault | None) -> None:
+        """S20.1, S20.2: each call of a function would return another value."""
+        running, value = self._running(), None if raises else f"{SECRET} {next(self._values)}"
+        for side in self.sides.values():
+            side.fail_next(fault)
+        self._each(lambda side: side.step(running[which % len(running)], name, value))
+
+    @precondition(lambda self: self._running())
+    @rule(
+        which=chances,
+        how=st.sampled_from(("return", "return", "raise", "hand off", "postpone")),
+        fault=faults,
+    )
+    def finish(self, which: int, how: str, fault: Fault | None) -> None:
+        """S5: a handler ends."""
+        running = self._running()
+        self._finish([running[which % len(running)]], how, fault)
+
+    @precondition(lambda self: self._running())
+    @rule(how=st.sampled_from(("return", "return", "raise")), fault=faults)
+    def finish_all(self, how: str, fault: Fault | None) -> None:
+        """S4.4: handlers end in the same turn of the loop."""
+        self._finish(self._running(), how, fault)
+
+    @rule(which=chances, force=st.booleans(), way=ways)
+    def cancel(self, which: int | str, force: bool, way: Way) -> None:
+        """S6.1."""
+        task_id = self._pick(which)
+        self._call(
+            lambda queue: queue.cancel(task_id, force=force),
+            lambda oracle: oracle.cancel(task_id, force=force),
+            way=way,
+        )
+
+    @rule(group=st.sampled_from(("g1", "g2")), way=ways)
+    def cancel_group(self, group: str, way: Way) -> None:
+        """S6.2."""
+        self._call(
+            lambda queue: queue.cancel_group(group), lambda oracle: oracle.cancel_group(group), way=way
+        )
+
+    @rule(which=chances | st.sampled_from(("g1", "g2")), way=ways)
+    def hold(self, which: int | str, way: Way) -> None:
+        """S14.7: a task or a group."""
+        task_id, group = (None, which) if isinstance(which, str) else (self._pick(which), None)
+        self._hold(task_id, group, way)
+
+    def _hold(self, task_id: str | None, group: str | None, way: Way, *, interrupt: bool = False) -> None:
+        self._call(
+            lambda queue: queue.hold(task_id, group=group, interrupt=interrupt),
+            lambda oracle: oracle.hold(task_id, group, interrupt=interrupt),
+            way=way,
+        )
+
+    @rule(which=chances | st.sampled_from(("g1", "g2")), way=ways)
+    def release(self, which: int | str, way: Way) -> None:
+        """S14.7."""
+        task_id, group = (
+            (None, which) if isinstance(which, str) else (self._pick(which, lambda item: item.held), None)
+        )
+        self._release(task_id, group, way)
+
+    def _release(self, task_id: str | None, group: str | None, way: Way) -> None:
+        self._call(
+            lambda queue: queue.release(task_id, group=group),
+            lambda oracle: oracle.release(task_id, group),
+            way=way,
+        )
+
+    @rule(which=chances, dependents=st.booleans(), causes=st.booleans(), fresh=st.booleans(), way=ways)
+    def retry(self, which: int | str, dependents: bool, causes: bool, fresh: bool, way: Way) -> None:
+        """S6.3, S6.8, S20.4."""
+        task_id = self._pick(which, lambda item: item.status in (*REOPENABLE, "retryScheduled"))
+        self._call(
+            lambda queue: queue.retry(task_id, dependents=dependents, causes=causes, fresh=fresh),
+            lambda oracle: oracle.retry(task_id, dependents=dependents, causes=causes, fresh=fresh),
+            way=way,
+        )
+
+    @rule(group=st.sampled_from(("g1", "g2")), way=ways)
+    def retry_group(self, group: str, way: Way) -> None:
+        """S6.6; while a member is ending the call would wait for it."""
+        if not any(side.oracle.is_ending(group) for side in self.sides.values()):
+            self._call(
+                lambda queue: queue.retry_group(group), lambda oracle: oracle.retry_group(group), way=way
+            )
+
+    @rule(reason=st.sampled_from(DeadReason), dependents=st.booleans(), way=ways)
+    def replay(self, reason: DeadReason, dependents: bool, way: Way) -> None:
+        """S16.10."""
+
+        async def ask(queue: DurableQueue) -> tuple[int, int]:
+            result = await queue.replay(reason=reason, dependents=dependents)
+            return result.replayed, result.refused
+
+        self._call(ask, lambda oracle: oracle.replay(reason.value, dependents=dependents), way=way)
+
+    @rule(which=chances, way=ways)
+    def delete(self, which: int | str, way: Way) -> None:
+        """S6.4."""
+        task_id = self._pick(which)
+        self._call(lambda queue: queue.delete(task_id), lambda oracle: oracle.delete(task_id), way=way)
+
+    @rule(status=st.sampled_from(("completed", "failed", "cancelled")), way=ways)
+    def purge(self, status: str, way: Way) -> None:
+        """S6.4."""
+        ends = [item.ended_at for item in self.sides["memory"].oracle.items.values() if not item.is_active]
+        if way == ELSEWHERE and any(end > self._now() for end in ends):
+            # A request deletes only what has ended by its own time (S19.5).
+            way = None
+        self._call(
+            lambda queue: queue.purge(statuses={TaskStatus(status)}),
+            lambda oracle: oracle.purge(status),
+            way=way,
+        )
+
+    @rule(which=chances, back=st.integers(1, 2), succeeded=st.booleans(), way=ways)
+    def report(self, which: int | str, back: int, succeeded: bool, way: Way) -> None:
+        """S9.2, S9.3: outside work answers, in time, twice, late or about something else."""
+        task_id = self._pick(which, lambda item: bool(item.references))
+
+        async def report(side: Side) -> None:
+            index = len(side.references[task_id]) - back
+            reference = side.references[task_id][index] if index >= 0 else "unknown"
+
+            def ask(queue: DurableQueue) -> Awaitable[bool]:
+                if succeeded:
+                    return queue.complete_hand_off(task_id, reference=reference, result=f"{SECRET} reported")
+                return queue.fail_hand_off(task_id, f"{SECRET} told to fail", reference=reference)
+
+            await side.call(ask, lambda oracle: oracle.report(task_id, index, succeeded=succeeded), way=way)
+
+        self._each(report)
+
+    @rule(name=st.sampled_from(SCHEDULES), every=HOURS, wanted=options(), holds=st.booleans(), way=ways)
+    def schedule(self, name: str, every: timedelta, wanted: dict[str, Any], holds: bool, way: Way) -> None:
+        """S18.1, S18.2: a new schedule, or a change of one, whose planned run may be held."""
+        node = Node(
+            name=name,
+            **{key: wanted[key] for key in ("type", "lane", "priority", "expires_in", "most", "wait")},
+        )
+        task_id = f"t{next(self._numbers)}"
+        if holds and (run := self.sides["memory"].oracle.planned_run(name)):
+            self._call(lambda queue: queue.hold(run.id), lambda oracle: oracle.hold(run.id, None))
+            self.everything_is_as_it_must_be()
+
+        async def ask(side: Side, queue: DurableQueue) -> datetime | None:
+            made = await queue.schedule(
+                name,
+                side.tasks.alone(node),
+                every=every,
+                priority=node.priority or 0,
+                expires_in=node.expires_in,
+                retry_policy=RetryPolicy.fixed(max_attempts=node.most, delay=node.wait),
+            )
+            return made.next_at
+
+        self._each(
+            lambda side: side.call(
+                partial(ask, side),
+                lambda oracle: oracle.schedule(node, every, task_id),
+                ids=[task_id],
+                way=way,
+            )
+        )
+
+    @rule(name=st.sampled_from(SCHEDULES), way=ways)
+    def unschedule(self, name: str, way: Way) -> None:
+        """S18.6."""
+        self._call(lambda queue: queue.unschedule(name), lambda oracle: oracle.unschedule(name), way=way)
+
+    @precondition(lambda self: self.sides["memory"].standby is None)
+    @rule(paused=st.booleans())
+    def add_standby(self, paused: bool) -> None:
+        """S19.1: it does nothing until the consumer stops or crashes."""
+        self._each(lambda side: side.add_standby(paused=paused))
+
+    @rule()
+    def open_or_close_the_gate(self) -> None:
+        """S14.5."""
+
+        async def turn(side: Side) -> None:
+            side.oracle.is_gate_open = not side.oracle.is_gate_open
+            (side.gate.open if side.oracle.is_gate_open else side.gate.close)()
+
+        self._each(turn)
+
+    @rule()
+    def pause_or_resume(self) -> None:
+        """S7.4."""
+        for side in self.sides.values():
+            side.oracle.is_paused = not side.oracle.is_paused
+        self._each(lambda side: side.queue.pause() if side.oracle.is_paused else side.queue.resume())
+
+    @rule(delta=HOURS, fault=faults)
+    def let_time_pass(self, delta: timedelta, fault: Fault | None) -> None:
+        """S3.4, S8: from one moment at which something is due to the next."""
+        end = self._now() + delta
+        while self._now() < end:
+            moments = [moment for side in self.sides.values() if (moment := side.oracle.next_moment())]
+            self._move(min([*moments, end]), passing=True, fault=fault)
+            self.everything_is_as_it_must_be()
+
+    @rule(delta=HOURS, sign=st.sampled_from((-1, 1)))
+    def set_the_clock(self, delta: timedelta, sign: int) -> None:
+        """S1.9, S12.3: in either direction."""
+        self._move(self._now() + sign * delta, passing=False, fault=None)
+
+    @rule(handing_off=st.booleans(), fault=faults)
+    def stop_and_start(self, handing_off: bool, fault: Fault | None) -> None:
+        """S7.5: a stop with no grace requeues what runs; the same queue starts again, or the standby takes over."""
+
+        async def again(side: Side) -> None:
+            if handing_off:
+                await side.begin_hand_offs()
+            await side.queue.stop(grace=timedelta(0))
+            side.oracle.put_back()
+            if side.standby is None:
+                side.oracle.is_paused = False
+                await side.start(fault)
+            else:
+                await side.close()
+                await side.take_over(fault)
+
+        self._each(again)
+
+    @rule(fault=faults)
+    def crash(self, fault: Fault | None) -> None:
+        """S7.1, S7.2: the process ends without a word, and another one goes on."""
+
+        async def again(side: Side) -> None:
+            await side.close()
+            side.oracle.crash()
+            if side.standby is None:
+                await side.open()
+                side.oracle.is_paused = False
+                await side.start(fault)
+            else:
+                await side.take_over(fault)
+
+        self._each(again)
+
+    @precondition(lambda self: any(map(_is_still_plain, self.sides.values())))
+    @rule(fault=faults)
+    def turn_encryption_on(self, fault: Fault | None) -> None:
+        """S27.3: plain records stay as they are, and whatever is written from now on is encrypted."""
+        self._each(lambda side: side.restart(fault, adds_key=_is_still_plain(side)))
+
+    @precondition(lambda self: any(side.secrecy.is_wanted for side in self.sides.values()))
+    @rule(ends=st.lists(st.sampled_from(("return", "raise")), max_size=2), way=ways)
+    def rotate(self, ends: Sequence[str], way: Way) -> None:
+        """S27.7: a step, a restart with one more key, some outcomes, `reencrypt`, and a restart with only that key."""
+
+        async def reencrypt(side: Side) -> None:
+            if side.secrecy.is_wanted:
+                await side.reencrypt(way)
+
+        if self._running():
+            self.have_step(which=0, name="a", raises=False, fault=None)
+        self._in_turn(
+            lambda: self._each(lambda side: side.restart(None, adds_key=side.secrecy.is_wanted)),
+            *(lambda how=how: self._finish(self._running()[:1], how, None) for how in ends),
+            lambda: self._each(reencrypt),
+            lambda: self._each(lambda side: side.restart(None, adds_key=False)),
+        )
+
+    @rule(which=chances, fault=faults)
+    def cancel_without_a_key(self, which: int | str, fault: Fault | None) -> None:
+        """S27.5."""
+        task_id = self._pick(which, lambda item: item.is_active)
+        self._while_stopped(partial(self.cancel, which=task_id, force=False, way=KEYLESS), fault)
+
+    @rule(wanted=options(), fault=faults)
+    def cancel_a_run_without_a_key(self, wanted: dict[str, Any], fault: Fault | None) -> None:
+        """S27.2: the next run gets the payload as it is stored."""
+        self._in_turn(partial(self.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None))
+        self.cancel_without_a_key(which=self._pick(0, lambda item: item.every), fault=fault)
+
+    @rule(which=chances, dependents=st.booleans(), fresh=st.booleans(), fault=faults)
+    def retry_without_a_key(self, which: int, dependents: bool, fresh: bool, fault: Fault | None) -> None:
+        """S27.5."""
+        retry = partial(
+            self.retry, which=which, dependents=dependents, causes=False, fresh=fresh, way=KEYLESS
+        )
+        self._while_stopped(retry, fault)
+
+    def _while_stopped(self, call: Callable[[], None], fault: Fault | None) -> None:
+        """What only a program with keys can do about the call happens at the start."""
+        self._each(lambda side: side.stop())
+        call()
+        self._each(lambda side: side.start(fault))
+
+    @invariant()
+    def everything_is_as_it_must_be(self) -> None:
+        """Hold each queue against its oracle, and the queues against each other."""
+        if self._is_checked:
+            return
+        self._each(lambda side: side.rest())
+        self._is_checked = True
+        if len(self.sides) > 1:
+            memory, database, thirteen = self.sides.values()
+            # A fault may have put off the purge of only one of them.
+            if database.oracle.items == memory.oracle.items:
+                agree(_comparable(database.records), _comparable(memory.records))
+            if thirteen.oracle.items == memory.oracle.items:
+                # Otherwise something has expired that it will notice later (S8.2).
+                assert [task.id for task in thirteen.records] == [task.id for task in memory.records]
+
+    def _in_turn(self, *rules: Callable[[], None]) -> None:
+        self.everything_is_as_it_must_be()
+        for one in rules:
+            one()
+            self.everything_is_as_it_must_be()
+
+    def _enqueue(self, nodes: Sequence[Node], way: Way, asked: Sequence[str] = ()) -> None:
+        plan = Plan.of(nodes, self._numbers, asked or [node.name for node in nodes])
+        self._each(
+            lambda side: side.call(
+                lambda queue: queue.enqueue_graph(side.tasks.graph_of(plan)),
+                lambda oracle: oracle.enqueue(plan, elsewhere=way == ELSEWHERE),
+                ids=plan.generated_ids,
+                is_enqueue=True,
+                way=way,
+            )
+        )
+
+    def _finish(
+        self, ids: Sequence[str], how: str, fault: Fault | None, growth: Growth | None = None
+    ) -> None:
+        nodes = growth and self._nodes_of(growth)
+        plans = {one: growth and Plan.of(nodes, self._numbers, growth.asked, growth.returned) for one in ids}
+        for side in self.sides.values():
+            side.finish(plans, how, fault)
+        self._is_checked = False
+
+    def _nodes_of(self, growth: Growth) -> list[Node]:
+        first, *others = growth.nodes
+        return [
+            attrs.evolve(first, depends_on=() if growth.behind is None else (self._pick(growth.behind),)),
+            *others,
+        ]
+
+    def _call(
+        self,
+        ask: Callable[[DurableQueue], Awaitable[Any]],
+        expect: Callable[[ChangingOracle], Any],
+        **how: Any,
+    ) -> None:
+        self._each(lambda side: side.call(ask, expect, **how))
+
+    def _move(self, now: datetime, *, passing: bool, fault: Fault | None) -> None:
+        async def move(side: Side) -> None:
+            # In the event loop, where the timers were armed.
+            side.move(now, passing=passing, fault=fault)
+
+        self._each(move)
+
+    def _each(self, do: Callable[[Side], Coroutine[Any, Any, None]]) -> None:
+        async def all_of_them() -> None:
+            for name, side in self.sides.items():
+                try:
+                    async with asyncio.timeout(LONGEST):
+                        await do(side)
+                except Exception as error:
+                    error.add_note(f"on the storage {name!r}")
+                    raise
+
+        self._is_checked = False
+        self._runner.run(all_of_them())
+
+    def _now(self) -> datetime:
+        return self.sides["memory"].clock.now()
+
+    def _running(self) -> list[str]:
+        return sorted({task_id for side in self.sides.values() for task_id in side.oracle.running})
+
+    def _pick(self, which: int | str, suits: Callable[[Item], object] = lambda _: True) -> str:
+        """Return an id, mostly of a task that suits the rule; an id stands for itself."""
+        if isinstance(which, str):
+            return which
+        known = list(reversed(self.sides["memory"].oracle.items.values()))
+        if which < 7:
+            known = list(filter(suits, known)) or known
+        return known[which % len(known)].id if known and which < 9 else "nobody"
+
+
+@contextmanager
+def _small_batches() -> Iterator[None]:
+    """So that the few tasks of a walk take several."""
+    with (
+        patch("durable_queue._core.retention.PURGE_BATCH", 2),
+        patch("durable_queue.encryption._rotation.BATCH", 3),
+    ):
+        yield
+
+
+@_small_batches()
+def go(
+    *,
+    walks: int,
+    steps: int,
+    number: int | None = None,
+    shrink: bool = True,
+    database: Database = sqlite_file,
+) -> None:
+    """Go for some walks, and raise with the shortest that goes wrong.
+
+    Args:
+        walks: how many.
+        steps: how long each is at most.
+        number: where the dice begin; the same walks each time when there is none.
+        shrink: whether to look for a shorter one after the first that goes wrong, which is printed at once.
+        database: what stands beside the two storages in memory.
+    """
+
+    class Walk(QueueWalk):
+        def __init__(self) -> None:
+            super().__init__(database)
+
+    QueueWalk.has_gone_wrong = False
+    run_state_machine_as_test(
+        Walk if number is None else seed(number)(Walk),
+        settings=settings(
+            max_examples=walks,
+            stateful_step_count=steps,
+            derandomize=number is None,
+            phases=[Phase.generate, Phase.shrink] if shrink else [Phase.generate],
+            deadline=None,
+            database=None,
+            report_multiple_bugs=False,
+            suppress_health_check=list(HealthCheck),
+        ),
+    )
+
+
+@_small_batches()
+def tell_stories(
+    numbers: Iterable[int], database: Database = sqlite_file, draw: Callable[..., list[Event]] = story
+) -> Counter[str]:
+    """Play long stories, each on empty storages; raise with what is essential of the first that goes wrong.
+
+    Returns:
+        How often they have reached each of the `cases`.
+    """
+    reached: Counter[str] = Counter()
+
+    def error_of(number: int, events: Sequence[Event]) -> Exception | None:
+        walk = QueueWalk(database)
+        try:
+            walk.open(
+                slots=1 + number % 3,
+                retention=HOUR if number % 2 else None,
+                encrypted=Random(number).choices(WHEN, k=3),
+                hooks=number % 4 > 1,
+                only_memory=number % 5 > 0,
+            )
+            walk.run_tree(events=events)
+            if draw is story_of_changes:
+                walk.work_off()
+            reached.update(walk.cases.reached)
+        except Exception as error:  # noqa: BLE001 - raised below
+            return error
+        else:
+            return None
+        finally:
+            walk.has_gone_wrong = True
+            walk.teardown()
+
+    for number in numbers:
+        events = draw(number, length=40)
+        if error := error_of(number, events):
+            for index in reversed(range(len(events))):
+                if shorter := error_of(number, without := events[:index] + events[index + 1 :]):
+                    events, error = without, shorter
+            error.add_note("\n".join([f"in story {number}:", *map(str, events)]))
+            raise error
+    return reached
+
+
+def _is_still_plain(side: Side) -> bool:
+    return side.secrecy.is_wanted and side.secrecy.keys is None
+
+
+def _comparable(records: Sequence[StoredTask]) -> dict[str, Any]:
+    """Leave out the references, which may be random, and why a task is parked; each side checks its own."""
+    return {
+        task.id: task.to_json()
+        | {"handOffReference": None}
+        | ({"lastFailure": None} if task.type == "foreign" and task.held else {})
+        for task in records
+    }
+
+
+def _kept(storage: QueueStorage) -> Callable[[], AbstractAsyncContextManager[QueueStorage]]:
+    """Return a way to open a storage that outlives its queues, as a file does."""
+    return lambda: nullcontext(storage)

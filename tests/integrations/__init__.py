@@ -1,0 +1,1 @@
+"""The queue together with other libraries and tools."""

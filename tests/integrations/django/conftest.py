@@ -1,0 +1,45 @@
+import secrets
+import shutil
+import sys
+
+import pytest
+
+from tests.integrations.django.project import Project
+
+
+@pytest.fixture(scope="session")
+def template(tmp_path_factory):
+    if sys.version_info < (3, 12):
+        pytest.skip("Django 6 needs Python 3.12")
+    project = Project(tmp_path_factory.mktemp("django"))
+    project.create()
+    return project.folder
+
+
+@pytest.fixture(scope="session")
+def migrated_database(template, postgres, tmp_path_factory):
+    """The name of a database that has had `migrate`, for copying."""
+    postgres.execute("CREATE DATABASE django_template")
+    project = Project(shutil.copytree(template, tmp_path_factory.mktemp("django") / "site"))
+    project.use_postgres(postgres, "django_template")
+    project.manage("migrate")
+    return "django_template"
+
+
+@pytest.fixture
+def database():
+    """Where the queue is: "file", "shared" or "postgres". A test may have a parameter of this name."""
+    return "file"
+
+
+@pytest.fixture
+def project(template, database, tmp_path, request):
+    project = Project(shutil.copytree(template, tmp_path / "site"))
+    if database == "shared":
+        project.use_shared_file()
+    elif database == "postgres":
+        server, name = request.getfixturevalue("postgres"), f"site_{secrets.token_hex(4)}"
+        server.execute(f"CREATE DATABASE {name} TEMPLATE {request.getfixturevalue('migrated_database')}")
+        project.use_postgres(server, name)
+    yield project
+    project.queue.close()

@@ -1,0 +1,104 @@
+"""Tasks and Django's transactions, with the real queue in each of its places."""
+
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from durable_queue import TaskStatus
+from tests.helpers.waiting import until
+
+pytestmark = pytest.mark.parametrize("database", ["file", "shared", "postgres"])
+
+
+def stored(project):
+    return [record.payload["args"][0] for record in project.queue.get_tasks()]
+
+
+def test_a_task_is_stored_with_its_transaction_and_keeps_its_id_and_time(project):
+    """S31.1, S31.2."""
+    project.shell("""
+        from unittest import TestCase
+        from django.tasks.exceptions import TaskResultDoesNotExist
+        raises = TestCase().assertRaises
+
+        alone = jobs.echo.enqueue("alone")
+        assert get_queue().get_task(alone.id)
+        with raises(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            first = jobs.echo.enqueue("first")
+            with transaction.atomic():
+                dropped = jobs.echo.enqueue("savepoint")
+                dropped.refresh()
+                transaction.set_rollback(True)
+            raises(TaskResultDoesNotExist, dropped.refresh)
+            jobs.echo.enqueue("second")
+            assert jobs.echo.get_result(first.id) == first
+            assert get_queue().get_task(first.id) is None
+        assert jobs.echo.get_result(first.id) == first
+
+        with transaction.atomic():
+            dropped = jobs.echo.enqueue("transaction")
+            transaction.set_rollback(True)
+        raises(TaskResultDoesNotExist, dropped.refresh)
+    """)
+
+    assert stored(project) == ["alone", "first", "second"]
+
+
+def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project, database):
+    done = project.shell(
+        """
+        with transaction.atomic():
+            enqueue(tasks.count_users.bind(), depends_on=["purged"])
+            jobs.echo.enqueue("later")
+        """,
+        status=1,
+    )
+
+    is_committed = database == "file"
+    assert "no task with id 'purged'" in done.stderr.splitlines()[-1]
+    assert stored(project) == (["later"] if is_committed else [])
+    assert ("of type 'count_users' is lost" in done.stderr) is is_committed
+
+
+def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(project, database):
+    done = project.shell(
+        """
+        transaction.set_autocommit(False)
+        jobs.echo.enqueue("rolled back")
+        transaction.rollback()
+        jobs.echo.enqueue("committed")
+        transaction.commit()
+        """,
+        status=int(database == "file"),
+    )
+
+    assert stored(project) == ([] if database == "file" else ["committed"])
+    assert ("turn it on" in done.stderr) is (database == "file")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the server needs Linux")
+def test_each_committed_user_of_a_thousand_gets_one_mail(project):
+    """S31.1."""
+    # The gate runs other tests beside this one, and SQLite does not serve its waiting writers in order.
+    project.configure("""
+        if "sqlite" in DATABASES["default"]["ENGINE"]:
+            DATABASES["default"].setdefault("OPTIONS", {})["timeout"] = 60
+    """)
+
+    def sign_up(number):
+        fate = {} if number % 10 else {"roll-back": "yes"}
+        return server.request("/sign-up", name=f"user{number}", email=f"{number}@example.com", **fate)
+
+    with project.serve("gunicorn") as server, ThreadPoolExecutor(8) as clients:
+        until(server.answers)
+        assert list(clients.map(sign_up, range(1000))) == [201] * 1000
+        until(project.queue.counts, lambda counts: counts[TaskStatus.COMPLETED] >= 900)
+        server.stop()
+
+    committed = sorted(f"{number}@example.com" for number in range(1000) if number % 10)
+    assert sorted(project.lines("mails")) == committed
+    assert project.value("sorted(User.objects.values_list('email', flat=True))") == committed
+    assert [record.attempts for record in project.queue.get_tasks(type="shop.tasks.welcome")] == [1] * 900
+    assert "Traceback" not in project.log()

@@ -1,0 +1,267 @@
+"""What pydantic's classes and annotations are stored as, and what is refused."""
+
+import dataclasses
+import json
+from collections.abc import Callable
+from datetime import timedelta
+from decimal import Decimal
+from ipaddress import IPv4Address
+from typing import Annotated
+
+import cattrs
+import pydantic
+import pytest
+from cattrs.gen import override
+from pydantic import AnyUrl, BaseModel, Field, HttpUrl, PositiveInt, Secret, SecretBytes, SecretStr
+
+from durable_queue.serialization import encode_result, make_converter
+from tests.helpers.payload_samples import NAIVE, NOON, SECRET, Color, Point, codec_of, refusal, undecodable
+from tests.integrations.pydantic.samples import (
+    LOGIN,
+    PAGE,
+    PAGE_TEXT,
+    URL,
+    Aliased,
+    Box,
+    Branch,
+    Cat,
+    Dog,
+    Doubled,
+    Home,
+    Host,
+    Login,
+    Open,
+    Page,
+    Pages,
+    Pet,
+    Private,
+    Stay,
+    Strict,
+    Tree,
+    Version,
+    Visit,
+    holder,
+)
+
+NOON_TEXT = '"2030-01-01T12:00:00.000005+00:00"'
+POINT_TEXT = '{"x":1,"y":0.0}'
+FORMS = [
+    (Page, PAGE, PAGE_TEXT),
+    (dict[str, list[Page | None]], {"a": [PAGE, None]}, f'{{"a":[{PAGE_TEXT},null]}}'),
+    (Login, LOGIN, f'{{"note":"kept","password":"{SECRET}","user_name":"ann"}}'),
+    (
+        Aliased,
+        Aliased(firstName="a", homes=[{}, {"city": "b"}], old=3),
+        '{"age":3,"city":"b","first_name":"a"}',
+    ),
+    (
+        Strict,
+        Strict(
+            at=NOON,
+            wait=timedelta(0, 1),
+            blob=b"\xff",
+            price=Decimal("1.50"),
+            names=set("cab"),
+            color=Color.RED,
+            row=(0.5,),
+        ),
+        f'{{"at":{NOON_TEXT},"blob":"/w==","color":"red","names":["a","b","c"],"price":"1.50","row":[0.5],"wait":1000000}}',
+    ),
+    (list[Pet], [Dog(), Cat()], '[{"kind":"dog"},{"kind":"cat"}]'),
+    (Home, Home(pets=[Dog()]), '{"pets":[{"kind":"dog"}]}'),
+    (
+        list[Page | Tree | Point | str],
+        [PAGE, Tree(), Point(1), "a"],
+        f'[{PAGE_TEXT},{{"branches":[]}},{POINT_TEXT},"a"]',
+    ),
+    (Box[Page], Box[Page](item=PAGE), f'{{"item":{PAGE_TEXT}}}'),
+    (Box[Page], Box(item=PAGE), f'{{"item":{PAGE_TEXT}}}'),
+    (Pages | Page, Pages([PAGE]), f"[{PAGE_TEXT}]"),
+    (Tree, Tree(branches=[Branch(tree=Tree())]), '{"branches":[{"tree":{"branches":[]}}]}'),
+    (Open, Open(data={"a": [1, True]}, more=[2]), '{"data":{"a":[1,true]},"more":[2]}'),
+    (
+        Host,
+        Host(ip=IPv4Address("192.0.2.1"), tags="a,b", token="YQ==", key=SecretStr("k")),
+        '{"address":"192.0.2.1","key":"k","tags":"a,b","token":"YQ=="}',
+    ),
+    (Version, Version.model_validate("1.2"), '"1.2"'),
+    (
+        Visit | Stay,
+        Visit(**{"for": timedelta(0, 1)}, url=URL),
+        '{"url":"https://example.org/","wait":1000000}',
+    ),
+    (HttpUrl | None, URL, '"https://example.org/"'),
+    (AnyUrl, AnyUrl("s3://a/b"), '"s3://a/b"'),
+    (SecretStr, SecretStr("a"), '"a"'),
+    (SecretBytes, SecretBytes(b"\xff"), '"/w=="'),
+    (Secret[Page], Secret(PAGE), PAGE_TEXT),
+    (pydantic.AwareDatetime, NOON, NOON_TEXT),
+    # Outside a model nothing checks a constraint, so an earlier release may have stored such a value.
+    (list[PositiveInt | None], [0, None], "[0,null]"),
+    (pydantic.Base64Bytes, b"\xff", '"/w=="'),
+    (Annotated[list[Point], Field(min_length=1, examples=[[]])], [Point(1)], f"[{POINT_TEXT}]"),
+]
+
+
+@pytest.mark.parametrize(("hint", "value", "text"), FORMS)
+def test_a_value_has_one_form_as_a_field_and_as_a_result(hint, value, text):
+    """S1.11, S2.2, S5.1: by field name, with secrets and excluded fields, and it comes back equal."""
+    kind = holder(hint)
+    codec = codec_of(kind)
+
+    assert codec.encode(kind(value)) == f'{{"x":{text}}}'
+    assert codec.decode(f'{{"x":{text}}}') == kind(value)
+    assert encode_result(make_converter(), value) == text
+
+
+def test_a_list_in_a_model_may_come_back_as_a_tuple():
+    """S2.2: as in any class, if its annotation admits both."""
+    kind = holder(Box[Strict.model_fields["row"].annotation])
+
+    assert codec_of(kind).encode(kind(Box(item=[0.5]))) == '{"x":{"item":[0.5]}}'
+
+
+class Kitten(Cat):
+    pass
+
+
+class Masked(BaseModel):
+    keys: dict[IPv4Address, SecretStr]
+
+
+class Hooked(BaseModel):
+    callback: Callable
+
+
+def with_private_value():
+    model = Private()
+    model._seen = SECRET
+    return model
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "message"),
+    [
+        (
+            Private,
+            Private(anything=NAIVE),
+            "$.x.anything: a value of type datetime is not JSON",
+        ),
+        (Private, Private(anything=PAGE), "$.x.anything: a value of type Page is not JSON"),
+        (
+            Private,
+            with_private_value(),
+            "$.x: has a private attribute that does not come back equal; make it a field",
+        ),
+        (Doubled, Doubled(number=1), "$.x.number: does not come back equal"),
+        (Open, Open(at=NOON), "$.x.at: comes back as str instead of datetime"),
+        (
+            Page,
+            PAGE.model_copy(update={"words": -1}),
+            "$.x.words: is refused by pydantic (greater_than_equal)",
+        ),
+        (
+            Hooked,
+            Hooked(callback=print),
+            "$: pydantic cannot write Hooked.callback; register hooks for its type on the converter",
+        ),
+        (Page, LOGIN, "$.x: must be of type Page, not Login"),
+        (Cat, Kitten(), "$.x: must be of type Cat, not its subclass Kitten"),
+        (Cat | Kitten, Cat(), "$.x: could be Cat or Kitten once it is stored; declare only one"),
+        (HttpUrl, str(URL), "$.x: must be of type HttpUrl, not str"),
+        (SecretStr, SECRET, "$.x: must be of type SecretStr, not str"),
+    ],
+)
+def test_what_would_not_come_back_equal_is_refused(hint, value, message):
+    """S1.8, S2.2: the error has the path and no value."""
+    kind = holder(hint)
+    error = refusal(codec_of(kind).encode, kind(value))
+
+    assert str(error) == message
+    assert error.__context__ is None
+
+
+def test_a_result_is_refused_if_pydantic_masks_a_part():
+    """S5.1: asterisks are never stored in place of a secret."""
+    error = refusal(encode_result, make_converter(), Masked(keys={"192.0.2.1": SECRET}))
+
+    assert str(error) == "$: Masked.keys does not come back equal from pydantic's JSON"
+
+
+class Picky(BaseModel):
+    word: str = Field(alias="w")
+
+    @pydantic.field_validator("word")
+    @classmethod
+    def refuse(cls, word):
+        raise ValueError(word)
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "message"),
+    [
+        (Page, {"url": str(URL), "words": "7"}, "$.words: must be an integer, not a string"),
+        (Page, {"url": SECRET}, "$.url: is refused by pydantic (url_parsing)"),
+        (Login, {"password": SECRET}, "$.user_name: is missing"),
+        (Picky, {"word": SECRET}, "$.word: is refused by pydantic (value_error)"),
+        (Home, {"pets": [SECRET]}, "$.pets[0]: is not a valid Cat or Dog"),
+        (Stay, {"nights": 0}, "$.nights: is refused by pydantic (greater_than)"),
+    ],
+)
+def test_decoding_is_strict_and_validates(kind, stored, message):
+    """S1.8, S1.11: nothing is coerced, and pydantic's messages, which quote values, are not passed on."""
+    assert undecodable(kind, json.dumps(stored)) == message
+
+
+def test_a_model_can_change_while_its_tasks_are_stored():
+    """S1.11: a key that is no longer a field is ignored, even if the model forbids extras."""
+    assert codec_of(Login).decode('{"gone":1,"password":"a","user_name":"b"}') == Login(
+        user="b", password="a"
+    )
+
+
+@pytest.mark.parametrize("make", [make_converter, cattrs.Converter])
+def test_the_hooks_of_the_application_win(make):
+    """S1.11: programs have stored models with hooks of their own."""
+    converter = make()
+    converter.register_unstructure_hook(BaseModel, lambda model: {"text": model.model_dump_json()})
+    converter.register_structure_hook(BaseModel, lambda data, kind: kind.model_validate_json(data["text"]))
+    kind, text = holder(Cat), json.dumps({"text": '{"kind":"cat"}'}, separators=(",", ":"))
+
+    assert codec_of(kind, converter).encode(kind(Cat())) == f'{{"x":{text}}}'
+    assert codec_of(Cat, converter).encode(Cat()) == encode_result(converter, Cat()) == text
+
+
+def test_hooks_may_store_the_models_of_a_union_as_text():
+    """S1.11: their tag is then not to be seen."""
+    converter = make_converter()
+    converter.register_unstructure_hook(BaseModel, lambda model: model.model_dump_json())
+    converter.register_structure_hook(BaseModel, lambda text, kind: kind.model_validate_json(text))
+    kind = holder(Cat | Dog)
+
+    assert codec_of(kind, converter).encode(kind(Dog())) == r'{"x":"{\"kind\":\"dog\"}"}'
+
+
+@pytest.mark.parametrize("number", [int, Annotated[int, override(rename="n")]])
+def test_a_pydantic_dataclass_is_stored_as_a_plain_one(number):
+    """S1.11: so earlier releases have stored it."""
+    fields = [("wait", timedelta), ("blob", bytes), ("point", Point), ("number", number)]
+    plain = dataclasses.make_dataclass("Plain", fields)
+    validated = pydantic.dataclasses.dataclass(plain, config={"arbitrary_types_allowed": True})
+    values = timedelta(1), b"\xff", Point(1), 2
+    text = codec_of(plain).encode(plain(*values))
+
+    assert codec_of(validated).decode(text) == validated(*values)
+    assert codec_of(validated).encode(validated(*values)) == text
+
+
+@pytest.mark.filterwarnings("ignore:.*Pydantic V1")
+def test_a_model_of_pydantic_1_is_refused():
+    """S2.2, S5.1: as a task class, a field and a result."""
+    old = pytest.importorskip("pydantic.v1").create_model("Old")
+    advice = "Old is a model of pydantic 1, and only those of pydantic 2 can be stored"
+
+    for kind in (old, holder(list[old])):
+        with pytest.raises(TypeError, match=advice):
+            codec_of(kind)
+    assert refusal(encode_result, make_converter(), [old()]).reason == advice

@@ -1,0 +1,139 @@
+"""Being stopped is not an outcome, wherever the handler runs."""
+
+from pathlib import Path
+
+import pytest
+
+from durable_queue import RunState
+from tests.engine.common import assert_task
+from tests.helpers.waiting import eventually, until
+from tests.runners.every_place import cases, functions, stopping
+from tests.runners.every_place.conftest import only_in
+
+QUEUE_OPTIONS = {"max_interruptions": 2}
+
+
+@pytest.mark.parametrize(
+    ("status", "form", "reruns", "interruptions"),
+    [
+        *((status, "alone", True, 2) for status in (-2, -15, 130, 143, 0xC000013A)),
+        (-2, "cause", True, 2),
+        (-15, "group", True, 2),
+        (1, "alone", True, 0),
+        (-9, "alone", True, 0),
+        (-2, "alone", False, 0),
+    ],
+)
+def test_a_subprocess_that_a_signal_has_ended_is_an_interruption(place, status, form, reruns, interruptions):
+    """S7.10: beyond `max_interruptions` the handler's own error counts."""
+    handler = functions.as_coroutine(stopping.run_tool) if place.name == "coroutine" else stopping.run_tool
+    place.queue.register(handler, run_in=place.run_in, replace=True, rerun_interrupted=reruns)
+
+    task = place.wait(place.queue.enqueue(stopping.run_tool.bind(status, form), group="test"))
+
+    name = {"alone": "CalledProcessError", "cause": "RuntimeError", "group": "ExceptionGroup"}[form]
+    assert_task(task, "failed", attempts=1, interruptions=interruptions, error_type=name)
+
+
+@only_in("thread", "process")
+def test_any_failure_during_a_stop_for_ctrl_c_is_an_interruption(place, tmp_path):
+    """S7.10."""
+    queue, gone = place.queue, tmp_path / "gone"
+    queue.register(stopping.fail_when, run_in=place.run_in, replace=True)
+    task_id = queue.enqueue(stopping.fail_when.bind(str(gone)), group="test")
+    until(lambda: queue.progress_of(task_id))
+
+    async def end_tool():
+        await eventually(lambda: queue.run_state is RunState.STOPPING)
+        Path.touch(gone)
+
+    queue.begin(end_tool())
+    try:
+        raise KeyboardInterrupt
+    except KeyboardInterrupt:
+        assert queue.stop() == [task_id]
+
+    assert_task(queue.get_task(task_id), "pending", attempts=0, interruptions=1, error="its tool has gone")
+
+
+@only_in("coroutine", "thread", "process")
+def test_an_interrupted_handler_is_requeued_and_no_later_stop_names_it(place, caplog):
+    """S14.15."""
+    task_id = place.begin(cases.until_asked, "")
+
+    place.queue.hold(task_id, interrupt=True)
+
+    task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
+    assert_task(task, "pending", attempts=0, interruptions=0, held=True, last_failure=None)
+    assert place.queue.stop() == []
+    assert "not interrupted" not in caplog.text
+
+
+@only_in("coroutine", "thread", "process")
+def test_a_hold_lets_a_handler_finish_that_must_not_run_twice(place, tmp_path, caplog):
+    """S14.15: the log says so, but not for a hold without `interrupt`."""
+    handler = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
+    place.queue.register(handler, run_in=place.run_in, replace=True)
+    task_id = place.queue.enqueue(handler.bind(str(tmp_path / "go")), group="test")
+    until(lambda: place.queue.progress_of(task_id))
+
+    place.queue.hold(task_id)
+    assert "not interrupted" not in caplog.text
+    place.queue.hold(task_id, interrupt=True)
+    place.queue.hold(task_id, interrupt=True)
+    (tmp_path / "go").touch()
+
+    task = until(lambda: place.queue.get_task(task_id), lambda task: task.status.value != "running")
+    assert_task(task, "completed", attempts=1, result="was not asked to stop")
+    assert caplog.text.count(f"a task of {task.type!r} is held but not interrupted") == 1
+
+
+@only_in("dask")
+def test_a_call_on_a_cluster_goes_on_with_a_warning(place, caplog):
+    """S14.15."""
+    task_id = place.begin(cases.until_asked, "")
+
+    place.queue.hold(task_id, interrupt=True)
+
+    assert "is held but not interrupted" in caplog.text
+    assert_task(place.queue.get_task(task_id), "running", held=True)
+
+
+def begin_charge(place, *, reads_request):
+    handler = stopping.charge_async if place.name == "coroutine" else stopping.charge
+    place.queue.register(handler, run_in=place.run_in, replace=True)
+    task_id = place.queue.enqueue(handler.bind(reads_request), group="test")
+    until(lambda: place.queue.progress_of(task_id))
+    return task_id
+
+
+@only_in("coroutine", "thread", "process")
+def test_a_stop_fails_the_attempt_of_a_function_that_must_not_run_twice(place):
+    """S7.11."""
+    task_id = begin_charge(place, reads_request=False)
+
+    assert place.queue.stop(grace=0) == [task_id]
+
+    task = place.queue.get_task(task_id)
+    assert_task(task, "failed", attempts=1, interruptions=0, error_type="TaskInterruptedError")
+    assert task.last_failure.error == "attempt 1 was interrupted: its queue was stopped"
+
+
+@only_in("coroutine", "thread")
+def test_such_a_function_is_requeued_if_it_reads_the_request_and_ends(place):
+    """S7.11, S5.10."""
+    task_id = begin_charge(place, reads_request=True)
+
+    assert place.queue.stop(grace=0) == [task_id]
+
+    assert_task(place.queue.get_task(task_id), "pending", attempts=0, last_failure=None)
+
+
+@only_in("dask")
+def test_a_stop_lets_such_a_function_go_on_on_a_cluster(place):
+    """S7.11."""
+    task_id = begin_charge(place, reads_request=False)
+
+    assert place.queue.stop(grace=0) == []
+
+    assert_task(place.queue.get_task(task_id), "running", attempts=1)

@@ -1,0 +1,54 @@
+"""Processes that are killed at their writes, and what the next ones find; ``make torture`` has every write."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).parents[3]
+
+# A run makes some 150 writes, fewer where more of them are joint: the last kill stays well below.
+AT_WORK = [f"{write}:{moment}" for write in range(2, 126, 12) for moment in ("before", "after")]
+IN_RECOVERY = [
+    "14:after 2:after 3:before",
+    "38:before 3:before 3:before",
+    "62:after 4:after 1:after",
+    "86:before 5:before 2:after",
+    "104:after 6:after 3:before",
+    "122:before 7:before 2:after",
+]
+# The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
+OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
+
+
+@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+@pytest.mark.parametrize(
+    ("rounds", "deaths"),
+    [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7)],
+    ids=["at work", "in recovery", "of changes"],
+)
+def test_a_process_that_is_killed_at_a_write_loses_nothing(
+    tmp_path: Path, rounds: list[str], deaths: int
+) -> None:
+    """S7.2, S4.7, S2.1, S3.2: SIGKILL just before or after a commit, also during recovery and the one after it.
+
+    `invariants.py` has what is checked after each kill, and once the last process has ended what all have begun.
+    """
+    chosen = [word for kills in rounds for word in ("--round", kills)]
+    done = subprocess.run(
+        [sys.executable, "-m", "tests.stress.torture", "--folder", tmp_path, *chosen],
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+
+    assert done.returncode == 0, done.stdout
+    assert f"{len(rounds)} rounds, {deaths} processes killed, 0 rounds with a loss" in done.stdout
+    assert ("; 0 requests left open" not in done.stdout) == (rounds is OF_CHANGES), done.stdout

@@ -1,0 +1,64 @@
+"""A handler of five steps, killed before and after each write in turn."""
+
+import asyncio
+import signal
+
+import pytest
+
+from durable_queue import DurableQueue
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.helpers.platforms import needs_posix
+from tests.helpers.support import Work
+from tests.storage.sqlite.support import start_python
+
+pytestmark = pytest.mark.slow
+
+NAMES = "abcde"
+WRITES = ["claim", *NAMES, "outcome"]
+
+CHILD = """
+    import asyncio, sys
+    from pathlib import Path
+    from tests.stress.torture.death import Death, Kill
+    from tests.stress.torture.test_steps_killed import run
+
+    Death(Kill.parse(sys.argv[2])).watch()
+    asyncio.run(run(Path(sys.argv[1])))
+"""
+
+
+async def run(folder, *, only_enqueue=False):
+    def effect(name, before):
+        with (folder / "calls").open("a") as calls:
+            calls.write(name)
+        return before + name
+
+    async def handler(task, context):
+        text = ""
+        for name in NAMES:
+            text = await context.step(name, effect, name, text)
+        return text
+
+    async with SqliteQueueStorage(folder / "queue.db") as storage:
+        queue = DurableQueue(storage, rerun_interrupted=True, id_generator=lambda: "task")
+        queue.register(Work, handler)
+        if only_enqueue:
+            return await queue.enqueue(Work())
+        async with queue:
+            return await queue.result("task"), await storage.get_step_names(await queue.get_task("task"))
+
+
+@needs_posix
+@pytest.mark.parametrize("moment", ["before", "after"])
+@pytest.mark.parametrize("write", WRITES)
+def test_only_a_step_between_its_return_and_its_record_is_repeated(tmp_path, write, moment):
+    """S20.1."""
+    asyncio.run(run(tmp_path, only_enqueue=True))
+    # Opening the file counts as two writes.
+    with start_python(CHILD, tmp_path, f"{WRITES.index(write) + 3}:{moment}") as child:
+        assert (child.communicate(timeout=60)[1], child.returncode) == ("", -signal.SIGKILL)
+
+    assert asyncio.run(run(tmp_path)) == (NAMES, [])
+    assert (tmp_path / "calls").read_text() == (
+        NAMES.replace(write, write * 2) if moment == "before" else NAMES
+    )
