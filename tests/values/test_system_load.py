@@ -54,7 +54,7 @@ def test_a_container_is_held_against_its_own_limits(tree, tmp_path, monkeypatch)
     monkeypatch.setattr("durable_queue._util.system_load._CGROUP_ROOT", tmp_path / "groups")
     monkeypatch.setattr("durable_queue._util.system_load._OWN_CGROUPS", tmp_path / "own")
     monkeypatch.setattr(
-        "durable_queue._util.system_load.SystemQueueClock",
+        "durable_queue.adaptive.SystemQueueClock",
         lambda: SimpleNamespace(monotonic=lambda: next(now)),
     )
     read = AdaptiveConcurrency(max_cpu=0.5).load
