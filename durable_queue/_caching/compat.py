@@ -21,9 +21,12 @@ def with_files_by_role(result: Result, in_arguments: Collection[str], in_result:
 
 
 def upgraded(result: Result, state: State) -> Result:
-    """Return a result of 0.4.0 as it is stored once a call has taken it. It may block as long as a disk does."""
+    """Return a result of 0.4.0 in the present form, given the state of the call that uses the result.
+
+    This function looks at files, so it may block on a slow disk.
+    """
     if not state.has_code_of(result):
-        # Only ``cache="arguments"`` takes it, and its code stays unknown.
+        # Only ``cache="arguments"`` accepts a result of other code. Which code has made the result stays unknown.
         return result._replace(inputs=state.inputs)
     compared, seen = [*result.own_files, *result.global_files], state.paths_in_0_4_0()
     others = states_of_files_among(state.paths.keys() - {one.path for one in compared})

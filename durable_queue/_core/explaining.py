@@ -1,4 +1,4 @@
-"""Find the reasons why a task is not running, or how it ended (S15.7); `_sentences` puts them into words."""
+"""Find the reasons why a task is not running, or how it ended (S15.7); `sentences.py` puts them into words."""
 
 from __future__ import annotations
 

@@ -4,8 +4,8 @@ There are three kinds: a cleanup while the failed job still works (S4.10), the n
 run waits for its retry (S18.3), and a task on its last run after crashes while another such task runs (S7.18).
 
 None of this is stored as a dependency. A hold, a gate or a postponement can end the wait at any time, so the rules are
-applied whenever a task is about to be claimed. A task that has to wait joins a line (see `lines.py`). All last runs
-have one cause. Each other task has a line to itself, whose cause is its own id.
+applied whenever a task is about to be claimed. A task that has to wait joins a line (see `waiting_lines.py`).
+All last runs have one cause. Each other task has a line to itself, whose cause is its own id.
 """
 
 from __future__ import annotations

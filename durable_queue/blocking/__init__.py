@@ -206,7 +206,8 @@ class BlockingQueue:
         # The pauses are outside the lock, so that other calls get their own errors at once.
         thread = engine_of(queue).lifecycle.server_wait().retry_blocking(self._open)
         try:
-            # Not the caller's: a web application starts its queue inside the request of its first visitor.
+            # Do not use the caller's context variables. A web application starts its queue inside the request of its
+            # first visitor.
             self._variables.copy().run(thread.call, lambda: queue.start(paused=paused))
         except BaseException:
             # The caller gets the first error.
@@ -507,7 +508,7 @@ class BlockingQueue:
             self._thread = None
             unclosed.pop(thread, None)
             if self._finalizer is not None:
-                # It would keep the thread of each failed opening, and an outage brings many.
+                # The finalizer would keep the ended thread in memory. An outage can cause many failed openings.
                 self._finalizer.detach()
 
     def _call_or_fall_back(self, function: Callable[[], T]) -> T:

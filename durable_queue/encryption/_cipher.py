@@ -107,11 +107,17 @@ class Cipher:
         return JsonText(text.decode("utf-8", "surrogatepass"))
 
     def is_named_in(self, stored: str) -> bool:
-        """Whether a text has the id of one of these keys where an encrypted one has, even if its mark is damaged."""
+        """Whether a text has the id of one of these keys at the position where an encrypted text has its key id.
+
+        The mark before the id is not checked, because it may be damaged.
+        """
         return stored[len(BEGINNING) : _DATA_AT - 1] in self._keys
 
     def is_encrypted(self, stored: str) -> bool:
-        """Whether the result of a step or a marker is meant to be encrypted; one from before may be any JSON."""
+        """Whether the result of a step or a marker is meant to be encrypted.
+
+        A result that was stored before the queue had keys may be any JSON.
+        """
         is_shaped = stored.startswith(BEGINNING) and stored[_DATA_AT - 1 : _DATA_AT] == "."
         return not self.accepts_plain or is_shaped or self.is_named_in(stored)
 

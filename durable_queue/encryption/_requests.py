@@ -34,9 +34,9 @@ class RequestCipher:
 
 
 def rewritten_body(cipher: Cipher, request: Request, *, is_query: bool) -> str:
-    """Return the body of a request with contents, without a plain text or an older key."""
+    """Return the body of a request that has contents, rewritten so that no plain text or older key remains."""
     own = RequestCipher(cipher, request.id)
-    # Nobody can read a damaged one, and it must not hold up a rotation.
+    # Nobody can read a damaged body, and it must not hold up a rotation.
     with suppress(DecryptionError, LookupError, TypeError, ValueError):
         body = json.loads(request.body)
         stored, field = (body["value"], "answer") if request.is_answered else (body, "arguments")

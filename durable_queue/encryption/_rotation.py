@@ -74,7 +74,8 @@ class Rotation:
                 self.left.append(
                     f"this storage cannot rewrite the steps of task {task.id!r}, which has to complete"
                 )
-        # Not through a transaction, which after a failure would find equal plain records and take them for written.
+        # Write directly to the storage. After a failed write, a transaction would compare the decrypted records. A new
+        # key does not change them, so the write would seem to have succeeded.
         if changes:
             await self._inner.apply(changes)
         return len(changes), tasks[-1] if tasks else None

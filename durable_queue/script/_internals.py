@@ -57,7 +57,8 @@ class Internals:
     def __init__(self, queue: ScriptQueue) -> None:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
-        # An attempt sets the first to wake the caller's thread. That thread's next visit to the loop sets the second.
+        # An attempt sets `_is_asked` to wake the caller's thread.
+        # That thread sets `_has_answered` with its next call into the loop.
         self._is_asked, self._has_answered = asyncio.Event(), asyncio.Event()
         self._engine.interruptions.ask_main_thread = self._ask_caller
 
@@ -122,7 +123,8 @@ class Internals:
     def drain(self, *, within: float, timeout: float) -> DrainResult:
         """Drain the queue; raise TimeoutError sooner if an attempt asks whether the caller has seen Ctrl+C.
 
-        With a fake clock the two times do not count. The wait then ends with TimeoutError while the storage fails.
+        With a fake clock `within` and `timeout` are ignored. The wait then ends with TimeoutError while the storage
+        fails.
         """
         queue, is_fake = self._queue.asynchronous, isinstance(self.clock, FakeQueueClock)
 

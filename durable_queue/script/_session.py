@@ -231,7 +231,8 @@ class Session:
             self._refuse_foreign(page)
             ids += (task.id for task in page)
             after = page[-1]
-            # A run starts no other program's task, so one that has returned has taken only the outputs of its own.
+            # A run never starts another program's task. So if a run has returned, each task whose output it has taken
+            # belongs to the run.
             # Most tasks of a wide run therefore need not be read.
             unchecked.difference_update(id_ for task in page for id_ in (task.id, *task.output_ids))
             if completed and not unchecked:

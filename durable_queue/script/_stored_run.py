@@ -91,7 +91,10 @@ class StoredRun:
 
     @property
     def has_made_all_calls(self) -> bool:
-        """Whether no call is left that may be a parent in a run which can begin anew: the root, or a cached call."""
+        """Whether no task is left that may still make new calls.
+
+        In a run that can begin anew, only the root and the cached calls may be parents.
+        """
         if all(task.status is TaskStatus.COMPLETED for task in self.tops):
             return True
         unfinished = (task for task in self.tasks.values() if not has_finished(task))

@@ -54,7 +54,7 @@ class Waiting:
         Raises:
             StorageError: the storage is gone. Its other failures are waited out.
         """
-        # It ends with the queue. Ending it here would delay the reaction to Ctrl+C.
+        # The subscription ends with the queue. Ending it here would delay the reaction to Ctrl+C.
         failures = self._queue.subscribe(QueueStorageFailure)
         self._queue.resume()
         while True:

@@ -78,7 +78,7 @@ class Load:
         if counts is None or counts.oldest_age is None:
             return None if counts is None else 0.0
         if self.writes != counts.writes:
-            # That task may have begun.
+            # The oldest task may have started since the count, so the time since then is not added.
             return counts.oldest_age.total_seconds()
         return (counts.oldest_age + max(timedelta(0), self._engine.clock.now() - counts.at)).total_seconds()
 

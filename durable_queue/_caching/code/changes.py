@@ -41,7 +41,7 @@ class Changes:
 
     Attributes:
         variables: globals and variables of closures, and the attributes of those.
-        attributes: those, and the attributes of ``self``.
+        attributes: all names in `variables`, and the attributes of ``self``.
     """
 
     def __init__(self, functions: Iterable[CodeType]) -> None:
@@ -59,7 +59,7 @@ class Changes:
         return any(word in (self.attributes if index else self.variables) for index, word in enumerate(words))
 
     def may_have(self, words: Sequence[str]) -> bool:
-        """Whether the code passes such a value to a function, and one of the functions changes an argument."""
+        """Whether the code passes this variable to a function, and one of the functions changes an argument."""
         return self._is_parameter_changed and words[-1] in self._passed
 
     def _read(self, code: CodeType) -> None:

@@ -85,7 +85,7 @@ class Code:
 
     @cached_property
     def same_in_each_process(self) -> dict[str, str]:
-        """What the function of this name returns. Only a function that runs in a pool needs it."""
+        """The digests of the parts that must be equal in all processes. Only a function in a pool needs them."""
         return _same_in_each_process(self._parts)
 
     @property

@@ -244,7 +244,7 @@ class Parts(Walk):
         return str(definition.__qualname__).rpartition("<locals>.")[2]
 
     def _number(self, value: object) -> None:
-        """Put into the whole digest which of the objects so far this one is."""
+        """Number an object when it is first met, and add its number to the whole digest each time."""
         number, _ = self._numbers.setdefault(id(value), (len(self._numbers), value))
         self._whole.update(b"%d;" % number)
 

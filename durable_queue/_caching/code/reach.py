@@ -56,7 +56,8 @@ class Reach(NamedTuple):
     """What the code of a function can get at.
 
     Attributes:
-        paths: each `Path`, with the one that a variable holds: itself, or the folder that the code joins a name to.
+        paths: pairs of a `Path` and its origin, which is the `Path` that a variable holds. The origin of
+            ``FOLDER / "a.txt"`` is ``FOLDER``. A path that the code does not join is its own origin.
         functions: those of the user that it may call.
         words: the variables and attributes that these functions name.
     """
@@ -168,7 +169,7 @@ class _Search:
     def _add_attributes(self, attributes: Mapping[str, object]) -> None:
         for name, value in attributes.items():
             if name in CONSTRUCTORS:
-                # It names every attribute, and has run already unless the code reaches the class itself.
+                # A constructor names every attribute. It has run already, unless the code reaches the class itself.
                 continue
             if name in self._allowed or name in _IMPLICIT or (self._allows_all and not name.startswith("__")):
                 self._left.append(value)

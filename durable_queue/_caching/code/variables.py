@@ -50,7 +50,7 @@ class Variable(NamedTuple):
 
     @property
     def place(self) -> Place:
-        """Tells it from a variable of the same name in another module."""
+        """A key that distinguishes this variable from one of the same name in another module."""
         return id(self.owner), self.name
 
     @property

@@ -1,6 +1,6 @@
 """The digest of all that a value leads to.
 
-The value is the root of a graph: a function leads to its constants, a list to its items. `code_values` describes one
+The value is the root of a graph: a function leads to its constants, a list to its items. `values.py` describes one
 node, and this module walks the graph in an order that every process repeats.
 """
 
@@ -81,7 +81,8 @@ class Walk:
     def _order(self, member: object) -> bytes:
         """Return the key by which a member of a set is sorted.
 
-        A member may lead back to its set, so the sets inside a member are sorted by less, and theirs not at all.
+        A member may lead back to its set, so the sorting has to end somewhere. A set inside a member is sorted by a
+        digest of fewer nodes. A set that lies deeper still is not sorted.
         """
         limit = _NODES_FOR_ORDER[self._depth_of_sets]
         self._depth_of_sets += 1

@@ -33,13 +33,14 @@ async def prepare_exit(parts: Parts, writer: Writer, exiting: Attempt) -> bool:
     """Stop the other attempts as the end of a grace does, before a handler's SystemExit leaves the event loop.
 
     Returns:
-        Whether to raise it. A second one is not raised, because it would cut short the cleanup after the first.
+        Whether to raise the SystemExit. A second one is not raised, because it would cut short the cleanup after
+        the first.
     """
     slots = parts.slots
     if slots.is_exiting:
         return False
     if slots.attempts.get(exiting.task.id) is not exiting:
-        # A stop has dropped it, and has dealt with the others.
+        # A stop has already dropped the exiting attempt, and has dealt with the other attempts.
         return True
 
     def is_alone() -> bool:

@@ -203,7 +203,7 @@ class Lifecycle:
             # Other processes may have inserted waiting tasks while there was no consumer to review them.
             self._parts.housekeeping.review_later(await self._parts.storage.changes_elsewhere() or ())
             if self._parts.arrivals.has_requests:
-                # They go before the first claim, because one of them may be to cancel or hold a task.
+                # The requests go before the first claim, because one of them may be to cancel or hold a task.
                 await self._dispatcher.serve()
             self._check_lock()
         except BaseException:

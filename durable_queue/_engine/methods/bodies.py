@@ -48,7 +48,11 @@ class Bodies:
 
     @classmethod
     async def for_caller(cls, operation: Operation[Any], encrypting: Encrypting) -> Bodies:
-        """Return those of a new request; EncryptionError if its contents would be plain among encrypted ones."""
+        """Return the `Bodies` for a new request.
+
+        Raises:
+            EncryptionError: the contents of the request would be stored plain in an encrypted store.
+        """
         storage, is_query = encrypting.layer, isinstance(operation, Query)
         if operation.has_contents and not is_query:
             await encrypting.agree()
@@ -61,7 +65,7 @@ class Bodies:
 
     @classmethod
     def for_consumer(cls, request: Request, encrypting: Encrypting) -> Bodies:
-        """Return those of a request that is to be answered."""
+        """Return the `Bodies` for a request that is to be answered."""
         storage = encrypting.layer
         if (key_id := envelope.key_id_in(_arguments_in(request))) is None:
             return cls(withholds=storage is not None)
@@ -69,7 +73,7 @@ class Bodies:
             return cls(lacks_key=True)
         from durable_queue.encryption._requests import RequestCipher  # noqa: PLC0415 - as above
 
-        # The caller's key, since it may lack the newest.
+        # Answer with the key that the caller has used, because the caller may lack the newest key.
         return cls(RequestCipher(storage.cipher.using(key_id), request.id))
 
     def arguments_of(self, operation: Operation[Any]) -> Any:

@@ -214,7 +214,7 @@ class Dispatcher:
             job.cancel()
 
     def _spawn(self, key: str, work: Callable[[], Awaitable[None]]) -> None:
-        """Run work in the background, unless that with the same key is under way."""
+        """Run work in the background, unless a job with the same key is under way."""
         jobs, loop = self._jobs, asyncio.get_running_loop()
         if key not in jobs or jobs[key].done():
             job = jobs[key] = asyncio.Task(
@@ -242,7 +242,8 @@ class Dispatcher:
                 return
 
     async def _take_within_transaction(self) -> list[Request]:
-        # Each gets a job too, because that transaction may fail, and does not carry out every kind of request.
+        # Each request also gets a background job. The caller's transaction may fail, and it does not carry out every
+        # kind of request.
         self._begin(taken := await self._mailbox.take())
         return taken
 
@@ -259,7 +260,7 @@ class Dispatcher:
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
             bodies = Bodies.for_consumer(request, self._parts.encrypting)
             if bodies.lacks_key and not self._status.is_started:
-                # Its caller, or the next consumer, has the key.
+                # Leave the request to a program that has the key: its sender, or the next consumer.
                 return
             caller = _Requester(self._writer, self._mailbox, request, bodies)
             with suppress(_OutdatedError):

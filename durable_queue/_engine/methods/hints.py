@@ -43,7 +43,7 @@ async def deletion_hint(storage: QueueStorage, task_id: str) -> str:
         return needed_outputs(task) if can_resume else ()
 
     async for above, id_, task in _search(storage, [task_id], needed):
-        # While such a task is stored, its key gives nothing else, and its inputs are not made anew.
+        # While a task with a key is stored, enqueueing that key returns the stored task and makes no new inputs.
         keyed = [repr(one.id) for one in above if one.key is not None]
         # `get` raises for a record that is only unreadable.
         if task is None and keyed and await storage.get(id_) is None:
@@ -57,7 +57,11 @@ async def deletion_hint(storage: QueueStorage, task_id: str) -> str:
 async def _search(
     storage: QueueStorage, starts: list[str], edges: Callable[[StoredTask], Iterable[str]]
 ) -> AsyncIterator[tuple[tuple[StoredTask, ...], str, StoredTask | None]]:
-    """Yield for the nearest tasks the records that have led there, the id, and the record if it can be read."""
+    """Search breadth first from `starts`, up to `_MOST_READ` tasks.
+
+    Yields:
+        For each task: the records on the way to it, its id, and its record. A missing or unreadable record is None.
+    """
     level: dict[str, tuple[StoredTask, ...]] = dict.fromkeys(starts, ())
     seen = set(starts)
     while level:

@@ -100,7 +100,7 @@ async def _carry_out(request: Request, caller: _Within) -> None:
     tx, parts = caller.tx, caller.target.parts
     bodies, mark = Bodies.for_consumer(request, parts.encrypting), len(tx.journal)
     if bodies.lacks_key and not parts.status.is_started:
-        # Its caller, or the next consumer, has the key.
+        # Leave the request to a program that has the key: its sender, or the next consumer.
         raise EncryptionError(
             f"an earlier request to {request.verb} has to go first, and this program lacks its key, so nothing was "
             "changed; give both programs the same keys"

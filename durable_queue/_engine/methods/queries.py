@@ -90,7 +90,7 @@ class Queries:
             if not page:
                 break
             after = page[-1]
-            # The first page is often enough; a reason that is rare takes a walk.
+            # The first page is often enough. The pages grow because finding a rare reason takes many records.
             size = min(2 * size, PAGE_SIZE)
         return found
 

@@ -93,7 +93,7 @@ def _situation(parts: Parts) -> Situation:
 
 
 def _common_failure(parts: Parts) -> ExplanationReason | None:
-    """Return the failure of the storage that concerns every task; not one that other tasks pass by."""
+    """Return the failure of the storage that holds up every task; None if a failure holds up only its own task."""
     faults, refused = parts.faults, parts.failed.by_task.values()
     if faults.consecutive and not faults.is_for_task:
         return _storage_reason(faults.consecutive, faults.fault)

@@ -37,7 +37,8 @@ class TreeCounts:
     async def of(self, task_id: str) -> Counts:
         """Return the counts by status, or raise TaskNotFoundError."""
         if (earlier := self._readings.get(task_id)) is not None:
-            # It began before this call and may have missed a change, so only a large tree gets its answer.
+            # The earlier reading may have missed a change made before this call. Its answer is reused only if the tree
+            # is large.
             with suppress(Exception):
                 await asyncio.shield(earlier)
         if (kept := self._kept.get(task_id)) is not None and self._clock.monotonic() <= kept[0]:

@@ -103,7 +103,11 @@ class Waits:
         )
 
     async def _has_scheduled(self, *, retries: bool, horizon: timedelta | None) -> bool:
-        """Whether a task that is not postponed will start within a horizon, or with `retries` a failed one ever."""
+        """Whether a task is scheduled to start within the horizon.
+
+        With `retries`, a retry counts however late it is due, unless a gate keeps it back. Held and postponed tasks
+        never count.
+        """
         limits, now = self._parts.slots.limits(), self._clock.now()
         for status in CLAIMABLE_STATUSES if horizon else [TaskStatus.RETRY_SCHEDULED]:
             async for page in pages(self._storage, status):
@@ -197,7 +201,8 @@ class Waits:
                     raise TimeoutError(f"the group still had active members after {timeout}{hint}") from None
                 continue
             counts = await read(self._storage.count_group(group))
-            # Unless one was added meanwhile; an unreadable one is counted, and not found.
+            # The counts may still show an active member. Wait again only if a query finds that member, because an
+            # unreadable record is counted but never found.
             if not any(counts[status] for status in ACTIVE_STATUSES) or not await read(
                 self._storage.get_matching(active, limit=1)
             ):

@@ -259,7 +259,7 @@ class TaskType:
             ) from None
 
     def check_reported(self, text: str | None, given: Any) -> None:
-        """Check the result of a hand-off or an effect marker; see `reported.check_reported`."""
+        """Check the result of a hand-off or an effect marker; see `reported_results.check_reported`."""
         # The handler of a class has no annotation to check it by.
         if self.signature is not None and (
             notice := check_reported(self.codecs, self.returns, text, given, self.name)

@@ -74,7 +74,10 @@ class Recorder:
         return is_new and not task.skipped and task.id not in tx.entries
 
     def _note_uncached(self, name: str) -> None:
-        """Note a call without an entry now, because its arguments may not decode any more after an edit."""
+        """Record that a call of this function has left no entry in the cache.
+
+        A later run may be unable to find this out, because the arguments may not decode after an edit.
+        """
         if function := self._record.functions.get(name):
             self._is_stored &= not function.was_cached
             function.was_cached = False
