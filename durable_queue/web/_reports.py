@@ -16,8 +16,8 @@ from durable_queue.tasks import ACTIVE_STATUSES, TaskStatus
 from durable_queue.web._address import Query
 from durable_queue.web._cache import COUNTED_PER_RECORD, Cache
 from durable_queue.web._chart import chart_of
-from durable_queue.web._lanes import Picture
 from durable_queue.web._pages import PAGE_SIZE, Context, require_task
+from durable_queue.web._timeline import Picture
 
 _MAX_RUNNING = 12
 

@@ -17,7 +17,7 @@ from durable_queue import (
 )
 from durable_queue._core.family import QUERY_COST
 from durable_queue._operator.timeline import BUDGET, read_timeline
-from durable_queue.web._lanes import Picture
+from durable_queue.web._timeline import Picture
 from tests.command.operate.support import store
 from tests.command.operate.support import task as record
 from tests.command.operate.test_trees import Site
