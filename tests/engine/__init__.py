@@ -1,1 +1,5 @@
-"""A running `DurableQueue` on each storage, in folders that follow those of ``durable_queue/_engine``."""
+"""A running `DurableQueue` on each storage.
+
+Most folders follow those of ``durable_queue/_engine``. `functions` has task functions and their trees, and
+`several_processes` has queues that share a file.
+"""

@@ -17,7 +17,7 @@ def test_exactly_the_marked_lines_are_rejected(checker):
     lines = SAMPLE.read_text("utf-8").splitlines()
     checked = subprocess.run(
         [sys.executable, "-m", checker, *OPTIONS[checker], SAMPLE],
-        cwd=SAMPLE.parents[2],
+        cwd=SAMPLE.parents[3],
         # Otherwise pyright asks the package index for a newer version.
         env={**os.environ, "PYRIGHT_PYTHON_IGNORE_WARNINGS": "1"},
         capture_output=True,
