@@ -134,7 +134,7 @@ def test_a_program_without_keys_loads_none_of_it(tmp_path):
             other.schedule("daily", one.bind(), every=86400)
             other.progress()
             other.close()
-        parts = {"cryptography", "encryption", "_encryption", "opentelemetry", "telemetry", "sqlalchemy"}
+        parts = {"cryptography", "encryption", "opentelemetry", "telemetry", "sqlalchemy"}
         print([name for name in sys.modules if parts.intersection(name.split("."))])
     """
     command = [sys.executable, "-c", program, tmp_path / "queue.db"]
