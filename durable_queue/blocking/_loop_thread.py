@@ -17,6 +17,7 @@ from typing import Any
 
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
+from durable_queue.blocking._future import WatchedFuture
 from durable_queue.blocking._inline import STALL, Fallback, InlineCalls
 from durable_queue.clock import SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError
@@ -155,12 +156,13 @@ class LoopThread:
     def begin(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
         """Start a coroutine of the application, and return a future that ends at the latest with the loop."""
         self.process.check()
-        reply = _FutureReply(coroutine, self._pending)
+        future = WatchedFuture(coroutine.__qualname__)
+        reply = _FutureReply(future, coroutine, self._pending)
         if not self._post(self._begin, partial(self._admit, coroutine), True, reply):
             self._pending.discard(reply)
             raise self._closed_error()
-        reply.future.add_done_callback(lambda future: future.cancelled() and self._post(reply.cancel))
-        return reply.future
+        future.add_done_callback(lambda done: done.cancelled() and self._post(reply.cancel))
+        return future
 
     def end(self) -> None:
         """Close the storage, end the loop and wait for the thread.
@@ -346,8 +348,10 @@ class _Reply:
 class _FutureReply(_Reply):
     """The reply to a caller that does not wait."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, Any], pending: MutableSet[_Reply]) -> None:
-        self.future: Future[Any] = Future()
+    def __init__(
+        self, future: Future[Any], coroutine: Coroutine[Any, Any, Any], pending: MutableSet[_Reply]
+    ) -> None:
+        self._future = future
         self._coroutine = coroutine
         self._pending = pending
         pending.add(self)
@@ -358,9 +362,12 @@ class _FutureReply(_Reply):
         self._pending.discard(self)
         if inspect.getcoroutinestate(self._coroutine) == inspect.CORO_CREATED:
             self._coroutine.close()
-        if not self.future.set_running_or_notify_cancel():
+        future = self._future
+        # The future's callback refers to this reply. That cycle would delay the warning of a dropped future.
+        del self._future
+        if not future.set_running_or_notify_cancel():
             return
         if error is None:
-            self.future.set_result(value)
+            future.set_result(value)
         else:
-            self.future.set_exception(error)
+            future.set_exception(error)

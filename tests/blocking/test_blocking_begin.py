@@ -1,7 +1,10 @@
 """Calls that do not hold their thread, and a blocking queue beside a consumer."""
 
 import asyncio
+import gc
 import threading
+from concurrent.futures import wait
+from contextlib import suppress
 
 import pytest
 
@@ -59,3 +62,35 @@ def test_a_standby_steers_and_then_takes_over(tmp_path):
         assert second.cancel(task_id)
         first.close()
         assert second.result(second.retry(task_id)) == "second"
+
+
+async def save(error):
+    if error:
+        raise error("a secret")
+
+
+@pytest.mark.parametrize(
+    ("error", "read", "is_logged"),
+    [
+        (KeyError, None, True),
+        (KeyError, "result", False),
+        (KeyError, "exception", False),
+        (QueueClosedError, None, False),
+        (None, None, False),
+    ],
+)
+def test_an_error_that_nobody_has_read_is_logged(caplog, error, read, is_logged):
+    """S13.1, S1.8."""
+    with BlockingQueue(MemoryQueueStorage()) as queue:
+        future = queue.begin(save(error))
+        assert wait([future], 30).done
+    if read:
+        with suppress(KeyError):
+            getattr(future, read)()
+
+    del future
+    at_once = caplog.messages
+    gc.collect()
+
+    warning = "save has raised KeyError, and nobody has read that error; call result() on the future that begin returns"
+    assert at_once == caplog.messages == [warning] * is_logged
