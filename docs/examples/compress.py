@@ -5,7 +5,7 @@ import gzip
 from contextlib import closing
 from pathlib import Path
 
-from durable_queue import BlockingQueue, stop_on_signals, task
+from durable_queue import BlockingQueue, TaskStatus, stop_on_signals, task
 from durable_queue_sqlite import SqliteQueueStorage
 
 
@@ -31,7 +31,8 @@ def main() -> None:
                 queue.enqueue(compress.bind(file.resolve()), name=file.name)
         elif arguments.command == "status":
             for stored in queue.get_tasks():
-                print(stored.name, stored.status, stored.last_failure.error if stored.last_failure else "")
+                failure = None if stored.status is TaskStatus.COMPLETED else stored.last_failure
+                print(stored.name, stored.status, failure.error if failure else "")
         else:
             with stop_on_signals(queue) as stopping:
                 queue.start()
