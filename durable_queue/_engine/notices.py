@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
+import durable_queue.serialization  # noqa: F401 - before its module, or two threads that import could deadlock
 from durable_queue._util import json_text
 from durable_queue.serialization._annotations import type_name
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import cattrs
 
+import durable_queue.blocking  # noqa: F401 - before its module, or two threads that import could deadlock
 from durable_queue._engine.attempts.backend import Backend
 from durable_queue._engine.attempts.local import LocalBackend, Services
 from durable_queue._engine.threads import Returned

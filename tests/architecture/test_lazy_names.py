@@ -177,3 +177,25 @@ for name in {modules!r}:
         print(name)
 """
     assert fresh(program) == []
+
+
+@pytest.mark.parametrize("name", ["BlockingQueue", "DurableQueue", "TaskContext", "submission", "testing"])
+def test_no_module_is_asked_for_before_a_package_that_imports_it(name):
+    """Python locks such a module and then its package. A thread that imports the package locks them the other way."""
+    program = f"""
+import importlib._bootstrap as bootstrap
+load, loading = bootstrap._find_and_load_unlocked, []
+
+def watched(module, *others):
+    if module in loading and module.startswith("durable_queue"):
+        print(module)
+    loading.append(module)
+    try:
+        return load(module, *others)
+    finally:
+        loading.pop()
+
+bootstrap._find_and_load_unlocked = watched
+from durable_queue import {name}
+"""
+    assert fresh(program) == []

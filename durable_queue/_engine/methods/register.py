@@ -8,6 +8,7 @@ from functools import wraps
 from types import ModuleType
 from typing import Any, Literal, TypeAlias, TypeVar, cast, get_origin
 
+import durable_queue.functions  # noqa: F401 - before its module, or two threads that import could deadlock
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._options.register import RegisterOptions as RegisterOptions
 from durable_queue._util.checks import check_kind
