@@ -156,7 +156,7 @@ class LoopThread:
     def begin(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
         """Start a coroutine of the application, and return a future that ends at the latest with the loop."""
         self.process.check()
-        future = WatchedFuture(coroutine.__qualname__)
+        future = WatchedFuture(getattr(coroutine, "__qualname__", "a coroutine"))
         reply = _FutureReply(future, coroutine, self._pending)
         if not self._post(self._begin, partial(self._admit, coroutine), True, reply):
             self._pending.discard(reply)
