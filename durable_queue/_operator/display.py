@@ -79,13 +79,14 @@ def short_payload_of(task: StoredTask) -> str:
     with suppress(PayloadError, TypeError):  # a damaged template may have an id that is not a string
         text = payload_of(task)
         if isinstance(arguments := json_text.decode(text), dict):
-            text = describe_arguments(arguments)
+            # JSON has a path as a text, and a folder in its middle may be all that tells two rows apart.
+            text = describe_arguments(arguments, 2 * _WIDTH_OF_ARGUMENT)
     return cut(text, _WIDTH_OF_PAYLOAD)
 
 
-def describe_arguments(arguments: dict[str, object]) -> str:
-    """Return ``to='ada', copies=2``, with each value shortened."""
-    return ", ".join(f"{name}={_shortened(value)}" for name, value in arguments.items())
+def describe_arguments(arguments: dict[str, object], width: int = _WIDTH_OF_ARGUMENT) -> str:
+    """Return ``to='ada', copies=2``, with each value shortened. A text gets at most `width` characters."""
+    return ", ".join(f"{name}={_shortened(value, width)}" for name, value in arguments.items())
 
 
 def cut(text: str, width: int) -> str:
@@ -93,12 +94,12 @@ def cut(text: str, width: int) -> str:
     return text if len(text) <= width else f"{text[: width - 3]}..."
 
 
-def _shortened(value: object) -> str:
+def _shortened(value: object, width: int) -> str:
     """Return a short form of any value. That of a path is whole, because its end tells it from the others."""
     if isinstance(value, PurePath):
         return str(value)
     shortener = reprlib.Repr()
-    shortener.maxstring = shortener.maxother = _WIDTH_OF_ARGUMENT
+    shortener.maxstring = shortener.maxother = width
     # A row of a table is known by its first columns, and `reprlib` would sort them.
     if isinstance(value, dict):
         first = (f"{shortener.repr(key)}: {shortener.repr(one)}" for key, one in list(value.items())[:10])

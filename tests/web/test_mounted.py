@@ -201,7 +201,7 @@ def test_the_list_has_short_arguments_only_with_payloads(queue, mount):
 
     huge, path, markup, reader, work = page.find('<td colspan="7"><code>([^<]*)')
     assert ("first" in huge, "last" in huge, len(huge)) == (True, False, 200)
-    assert (path.endswith("/last.txt'"), len(path) < 80) == (True, True)
+    assert (path.endswith("/last.txt'"), len(path.partition("=")[2])) == (True, 120)
     assert "='<output of " in reader
     assert markup.endswith("='<b>\\n'")
     assert work.endswith("=987654321")
