@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-from concurrent.futures import Future
+from concurrent.futures import CancelledError, Future
 from typing import Any
 
-from durable_queue.errors import QueueClosedError
+from durable_queue.errors import QueueStateError
 
 logger = logging.getLogger("durable_queue")
 
@@ -27,8 +27,8 @@ class WatchedFuture(Future[Any]):
         self._name = name
 
     def set_exception(self, exception: BaseException | None) -> None:
-        # It is usual to close a window while it still waits for something.
-        if not isinstance(exception, QueueClosedError):
+        # A stop or a close ends the calls that still wait with these errors, which is usual when a window closes.
+        if not isinstance(exception, CancelledError | QueueStateError):
             self._unread_error = type(exception).__name__
         super().set_exception(exception)
 

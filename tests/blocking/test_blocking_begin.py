@@ -8,7 +8,14 @@ from contextlib import suppress
 
 import pytest
 
-from durable_queue import BlockingQueue, MemoryQueueStorage, QueueClosedError, RunState, TaskNotFoundError
+from durable_queue import (
+    BlockingQueue,
+    MemoryQueueStorage,
+    QueueClosedError,
+    QueueStateError,
+    RunState,
+    TaskNotFoundError,
+)
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.support import Work
 
@@ -76,6 +83,8 @@ async def save(error):
         (KeyError, "result", False),
         (KeyError, "exception", False),
         (QueueClosedError, None, False),
+        (QueueStateError, None, False),
+        (asyncio.CancelledError, None, False),
         (None, None, False),
     ],
 )
