@@ -25,6 +25,7 @@ from durable_queue import (
 )
 from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
+from durable_queue.storage import WriteConflictError
 from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect_events, crash
 from tests.engine.common import settle
 from tests.generated.model.changing import ChangingOracle
@@ -80,6 +81,25 @@ class Fault:
 
     times: int
     after_commit: bool
+
+
+class ConflictAwareStorage(FlakyStorage):
+    """A flaky storage on which a conflict does not use up a fault that is to follow a commit.
+
+    A conflict commits nothing, and the queue writes again. The oracle does not know which writes conflict.
+    """
+
+    capabilities = FlakyStorage.capabilities
+
+    async def forward(self, name, method, /, *args, **options):
+        try:
+            return await super().forward(name, method, *args, **options)
+        except WriteConflictError:
+            # Each plan of the walk covers all writes, so each has counted this one.
+            for plan in self._plans:
+                if plan.after_commit:
+                    plan._seen -= 1
+            raise
 
 
 ELSEWHERE = "elsewhere"
@@ -169,7 +189,7 @@ class Side:
 
     async def _open_program(self, *, standby: bool) -> Program:
         opened = AsyncExitStack()
-        storage = FlakyStorage(await opened.enter_async_context(self._open_storage()))
+        storage = ConflictAwareStorage(await opened.enter_async_context(self._open_storage()))
         queue = DurableQueue(
             storage,
             clock=self.clock,

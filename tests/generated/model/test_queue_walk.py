@@ -1,8 +1,11 @@
 """Random walks of whole queues, compared with each other and with the clauses after every step."""
 
+from unittest.mock import patch
+
 import pytest
 
 from durable_queue import DurableQueue
+from durable_queue.storage import WriteConflictError
 from tests.generated.model import cases
 from tests.generated.model.changes import Call, story_of_changes
 from tests.generated.model.oracle import Oracle
@@ -47,6 +50,14 @@ def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_key():
 def test_the_input_of_a_child_with_a_key_spawns_no_successor():
     """S2.10: that input has a parent, but is not in the tree of the parent."""
     tell_stories([640509])
+
+
+def test_a_replacing_call_that_is_decided_twice_reports_a_lost_answer():
+    """S2.16, S10.3: its first write overlooks a holder of the key, and so ends in a conflict."""
+    with patch("durable_queue.memory.WriteConflictError", wraps=WriteConflictError) as conflict:
+        tell_stories([488367], draw=story_of_changes)
+
+    conflict.assert_called()
 
 
 def test_the_law_alone_finds_a_call_that_is_dropped(monkeypatch):
