@@ -254,9 +254,13 @@ class TaskType:
             annotation = (
                 "no return annotation" if is_anything(codec.returns) else f"-> {type_name(codec.returns)}"
             )
-            raise PayloadError(
-                f"{error.reason} (in the result of {self.name!r}, which has {annotation})", error.path
-            ) from None
+            reason = f"{error.reason} (in the result of {self.name!r}, which has {annotation})"
+            if self.cache_by is not None:
+                reason += (
+                    ". The call has run, but cache_by cannot remember it, so another run would repeat its effect. "
+                    "To prevent that, let the function skip the effect for such calls and return a valid result"
+                )
+            raise PayloadError(reason, error.path) from None
 
     def check_reported(self, text: str | None, given: Any) -> None:
         """Check the result of a hand-off or an effect marker; see `reported_results.check_reported`."""

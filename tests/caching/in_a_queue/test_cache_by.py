@@ -121,6 +121,21 @@ async def test_a_task_without_a_value_fails_before_it_is_called(start, cache_by,
     assert calls == []
 
 
+@pytest.mark.parametrize("has_cache_by", [True, False])
+@pytest.mark.parametrize("value", [250, object()], ids=["wrong type", "not storable"])
+async def test_only_cache_by_says_that_an_unstored_result_means_a_repeat(start, value, has_cache_by):
+    """S29.22."""
+
+    async def answer(_context):
+        return value
+
+    send = sender(answer) if has_cache_by else sender(answer, cache_by=None)
+
+    [failed] = await start(send, send.bind("ada"))
+
+    assert ("another run would repeat its effect" in failed.last_failure.error) == has_cache_by
+
+
 async def test_equal_calls_run_once(start):
     """S29.13, S29.21."""
 

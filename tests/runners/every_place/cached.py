@@ -93,8 +93,15 @@ def send(calls: str, address: str, go_on: str | None = None) -> str:
     return f"sent to {address}"
 
 
+@task(cache_by=lambda calls: calls)
+def send_with_wrong_result(calls: str) -> int:
+    _note(calls)
+    return "sent"
+
+
 ALL = [
     send,
+    send_with_wrong_result,
     read,
     shout,
     copy,

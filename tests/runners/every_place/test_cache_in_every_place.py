@@ -165,6 +165,14 @@ def test_cache_by_skips_a_call_with_the_same_value(program, caplog):
     assert (program.count, caplog.messages) == (1, [])
 
 
+def test_with_cache_by_a_result_that_cannot_be_stored_warns_of_the_repeat(program):
+    """S29.22."""
+    failed = program.run(cached.send_with_wrong_result)
+
+    assert (failed.status, program.count) == (TaskStatus.FAILED, 1)
+    assert "another run would repeat its effect" in failed.last_failure.error
+
+
 @plain
 def test_with_cache_by_an_equal_call_waits_for_the_one_that_runs(place, program):
     """S29.13, S29.21."""
