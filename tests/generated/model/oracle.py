@@ -242,6 +242,7 @@ class Oracle:
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
         self._passed_over: set[str] = set()
+        self._starts: Sequence[str] = ()
 
     def saved(self) -> dict[str, Item]:
         """Return the tasks as they are now, to compare with or to go back to."""
@@ -585,6 +586,10 @@ class Oracle:
         is_in_time = item.status not in ("completed", "failed")
         self._cancel_trees([item], force=force)
         return is_in_time
+
+    def learn_starts(self, ids: Sequence[str]) -> None:
+        """Take the order of the latest starts. It decides only whether a run that has waited keeps its place."""
+        self._starts = ids
 
     def learn_causes(self, causes: Mapping[str, str | None]) -> None:
         """S4.5: of several tasks that have ended together, any may be named as the cause."""
@@ -1254,13 +1259,13 @@ class Oracle:
             and self._is_within_limits(item.node)
         ]
         if self._keeps_children:
-            # Such a storage takes several claims in one write, which looks only once at a run that has to wait.
+            # S18.3: such a storage takes several claims in one write, which may not look again at a run that waits.
             self._passed_over |= {one.id for one in ready if one.every and self._lets_another_go_first(one)}
         ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
-        first = min(ready, key=lambda item: (item.id in self._passed_over, _rank(item)))
-        self._passed_over = {one for one in self._passed_over if _rank(self.items[one]) < _rank(first)}
+        next_start = next((one for one in self._starts if one not in self.running), None)
+        first = min(ready, key=lambda item: (item.id in self._passed_over - {next_start}, _rank(item)))
         if first in self._overdue():
             return self._expire([first])
         self._plan_next_run(first)

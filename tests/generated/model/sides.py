@@ -463,11 +463,13 @@ class Side:
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
         self.oracle.learn_dependencies({task.id: task.depends_on for task in self.records})
         self.oracle.learn_causes({task.id: _cause(task) for task in self.records})
+        starts = _starts(_told(self.events[self._seen :]))
+        self.oracle.learn_starts(starts)
         expired = "TaskExpiredError"
         self.oracle.rest(
             {task.id for task in self.records if _reason(task) == expired and task.status.is_terminal},
             after_fault=self._has_failed,
-            went_ahead=() if self._is_orderly else _starts(_told(self.events[self._seen :])),
+            went_ahead=() if self._is_orderly else starts,
         )
         self.oracle.learn_outlasted({task.id: task.depends_on for task in self.records})
         self._has_failed = False

@@ -1,7 +1,9 @@
 """Random walks of whole queues, compared with each other and with the clauses after every step."""
 
+from functools import partial
 from unittest.mock import patch
 
+import attrs
 import pytest
 
 from durable_queue import DurableQueue
@@ -11,7 +13,7 @@ from tests.generated.model.changes import Call, story_of_changes
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.plans import Node
 from tests.generated.model.stories import Event
-from tests.generated.model.walk import go, tell_stories
+from tests.generated.model.walk import HOUR, QueueWalk, go, tell_stories
 
 pytestmark = pytest.mark.slow
 
@@ -78,3 +80,26 @@ def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     with pytest.raises(ZeroDivisionError):
         go(walks=1, steps=1)
     assert capsys.readouterr().out.count("This walk went wrong:\nstate.open(") == 1
+
+
+@pytest.mark.parametrize("slots", [2, 3])
+def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots):
+    """S18.3: its schedule has another type by now, so it can run beside the retry."""
+    walk = QueueWalk()
+    plain = attrs.asdict(Node(name="run"))
+    schedule = partial(walk.schedule, every=HOUR, holds=False, way=None)
+    steps = [
+        partial(walk.open, slots=slots, retention=None, encrypted=["never"] * 3, hooks=False),
+        partial(walk.fail_a_run, name="s1", wanted=plain | {"type": "single"}),
+        partial(schedule, name="s1", wanted=plain | {"type": "limited"}),
+        partial(schedule, name="s2", wanted=plain | {"type": "free"}),
+        partial(walk.let_time_pass, delta=HOUR, fault=None),
+    ]
+    try:
+        for step in steps:
+            step()
+            walk.everything_is_as_it_must_be()
+
+        assert len(walk.sides["memory"].oracle.running) == slots
+    finally:
+        walk.teardown()
