@@ -242,6 +242,8 @@ class Oracle:
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
         self._passed_over: set[str] = set()
+        self._waiting_runs: set[str] = set()
+        self._waited_in_earlier_steps: set[str] = set()
         self._starts: Sequence[str] = ()
 
     def saved(self) -> dict[str, Item]:
@@ -1105,6 +1107,8 @@ class Oracle:
             went_ahead: the tasks that have started, if they may have passed a claim that failed three times (S10.5).
         """
         self._passed_over.clear()
+        self._waited_in_earlier_steps |= self._waiting_runs
+        self._waiting_runs.clear()
         may_overlook = after_fault and not self._is_prompt
         overlooked = {item.id for item in self._overdue() if may_overlook and item.id not in noticed}
         active = [item for item in self.items.values() if item.is_active]
@@ -1260,12 +1264,19 @@ class Oracle:
         ]
         if self._keeps_children:
             # S18.3: such a storage takes several claims in one write, which may not look again at a run that waits.
+            due_runs = [one for one in self.items.values() if one.every and (one.due or self.now) <= self.now]
+            self._waiting_runs |= {one.id for one in due_runs if self._lets_another_go_first(one)}
             self._passed_over |= {one.id for one in ready if one.every and self._lets_another_go_first(one)}
         ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
         next_start = next((one for one in self._starts if one not in self.running), None)
         first = min(ready, key=lambda item: (item.id in self._passed_over - {next_start}, _rank(item)))
+        self._passed_over = {
+            one
+            for one in self._passed_over
+            if one in self._waited_in_earlier_steps or _rank(self.items[one]) < _rank(first)
+        }
         if first in self._overdue():
             return self._expire([first])
         self._plan_next_run(first)

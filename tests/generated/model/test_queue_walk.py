@@ -82,8 +82,8 @@ def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     assert capsys.readouterr().out.count("This walk went wrong:\nstate.open(") == 1
 
 
-@pytest.mark.parametrize("slots", [2, 3])
-def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots):
+@pytest.mark.parametrize(("slots", "types"), [(2, ["free", "single"]), (3, ["free", "limited", "single"])])
+def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots, types):
     """S18.3: its schedule has another type by now, so it can run beside the retry."""
     walk = QueueWalk()
     plain = attrs.asdict(Node(name="run"))
@@ -100,6 +100,7 @@ def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots):
             step()
             walk.everything_is_as_it_must_be()
 
-        assert len(walk.sides["memory"].oracle.running) == slots
+        oracle = walk.sides["memory"].oracle
+        assert sorted(oracle.items[one].node.type for one in oracle.running) == types
     finally:
         walk.teardown()
