@@ -12,6 +12,7 @@ from tests.generated.model import cases
 from tests.generated.model.changes import Call, story_of_changes
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.plans import Node
+from tests.generated.model.sides import Fault
 from tests.generated.model.stories import Event
 from tests.generated.model.walk import HOUR, QueueWalk, go, tell_stories
 
@@ -102,5 +103,25 @@ def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots, t
 
         oracle = walk.sides["memory"].oracle
         assert sorted(oracle.items[one].node.type for one in oracle.running) == types
+    finally:
+        walk.teardown()
+
+
+def test_a_schedule_that_is_repeated_with_the_default_priority_writes_nothing():
+    """S18.2: so the call does not meet the fault that waits for the next write."""
+    walk = QueueWalk()
+    plain = attrs.asdict(Node(name="run"))
+    schedule = partial(walk.schedule, name="s1", every=HOUR, holds=False)
+    try:
+        walk.open(slots=1, retention=None, encrypted=["never"] * 3, hooks=False)
+        schedule(wanted=plain | {"priority": 0}, way=None)
+        walk.everything_is_as_it_must_be()
+        [before] = walk.sides["memory"].records
+
+        schedule(wanted=plain | {"priority": None}, way=Fault(times=1, after_commit=True))
+        walk.everything_is_as_it_must_be()
+
+        [after] = walk.sides["memory"].records
+        assert after == before
     finally:
         walk.teardown()

@@ -616,7 +616,8 @@ class QueueWalk(RuleBasedStateMachine):
         """S18.1, S18.2: a new schedule, or a change of one, whose planned run may be held."""
         node = Node(
             name=name,
-            **{key: wanted[key] for key in ("type", "lane", "priority", "expires_in", "most", "wait")},
+            priority=wanted["priority"] or 0,
+            **{key: wanted[key] for key in ("type", "lane", "expires_in", "most", "wait")},
         )
         task_id = f"t{next(self._numbers)}"
         if holds and (run := self.sides["memory"].oracle.planned_run(name)):
@@ -628,7 +629,7 @@ class QueueWalk(RuleBasedStateMachine):
                 name,
                 side.tasks.alone(node),
                 every=every,
-                priority=node.priority or 0,
+                priority=node.priority,
                 expires_in=node.expires_in,
                 retry_policy=RetryPolicy.fixed(max_attempts=node.most, delay=node.wait),
             )
