@@ -125,6 +125,16 @@ async def test_an_input_does_not_see_its_turn_among_its_dependencies(queue):
     assert await queue.result(second) == {}
 
 
+async def test_an_input_sees_a_task_of_its_turn_that_had_its_deduplication_key(queue):
+    """S5.8."""
+    first = await run(queue, echo.bind(1), deduplication_key="k")
+    looking = returning(lambda: TaskContext.current().dependency_results()).options(deduplication_key="k")
+
+    second = await queue.enqueue(echo.bind(looking.output), depends_on=[first.id])
+
+    assert await queue.result(second) == {first.id: 1}
+
+
 async def test_too_many_dependencies_for_the_inputs_are_refused(queue, monkeypatch):
     """S23.13, S2.6."""
     monkeypatch.setattr("durable_queue._core.turns.MAX_EDGES", 3)

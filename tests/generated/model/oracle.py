@@ -1037,8 +1037,12 @@ class Oracle:
         own = [one for one in item.depends_on if one not in item.turn | item.behind]
         if item.node.policy != "run" and None in map(self._state, own):
             return "TaskNotFoundError"
+        key = item.node.deduplication_key
+        completed = [self.items[one] for one in item.depends_on if self._state(one) == "completed"]
         return {
-            one: self.items[one].result for one in {*own, item.follows} if self._state(one) == "completed"
+            one.id: one.result
+            for one in completed
+            if one.id in own or (key and one.node.deduplication_key == key)
         }
 
     def outdated(self, retention: timedelta) -> set[str]:

@@ -63,6 +63,11 @@ def test_a_replacing_call_that_is_decided_twice_reports_a_lost_answer():
     conflict.assert_called()
 
 
+def test_the_model_knows_that_a_task_of_a_turn_may_have_the_key_of_the_input():
+    """S5.8: the input then reads the result of that task."""
+    tell_stories([455895], draw=story_of_changes)
+
+
 def test_the_law_alone_finds_a_call_that_is_dropped(monkeypatch):
     enqueue = DurableQueue.enqueue
     monkeypatch.setattr(
