@@ -32,6 +32,10 @@ def entry_name(*parts: object) -> str:
     return blake2b(json.dumps(parts).encode(), digest_size=20).hexdigest()
 
 
+class UnderEveryKey(frozenset[str]):
+    """Names for `get_entries` that a queue with encryption looks for under all its keys. The first key wins."""
+
+
 class Notes(NamedTuple):
     """What has shown only while a function ran, and what a hit has to warn of. The names of the fields are stored.
 

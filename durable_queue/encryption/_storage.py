@@ -13,6 +13,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 import attrs
 
+from durable_queue._caching.entries import UnderEveryKey
 from durable_queue._util.json_text import JsonText
 from durable_queue.encryption import _agreement as agreement
 from durable_queue.encryption import _records as records
@@ -178,9 +179,12 @@ class EncryptedStorage(ForwardingStorage):
 
     async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
         cipher, found = self.cipher, {}
-        by_digest = {cipher.digest(entry_place(name)): name for name in names}
-        for digest, entry in (await super().get_entries(list(by_digest))).items():
-            name = by_digest[digest]
+        ciphers = map(cipher.using, cipher.key_ids) if isinstance(names, UnderEveryKey) else [cipher]
+        by_digest = {one.digest(entry_place(name)): name for one in ciphers for name in names}
+        stored = await super().get_entries(list(by_digest))
+        for digest, name in by_digest.items():
+            if name in found or (entry := stored.get(digest)) is None:
+                continue
             with suppress(DecryptionError):
                 found[name] = CacheEntry(name, cipher.decrypt(entry.text, entry_place(name)), entry.stored_at)
         return found

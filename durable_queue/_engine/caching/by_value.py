@@ -11,12 +11,12 @@ task has completed: by a return, by the report of a hand-off, or by an effect ma
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from typing import Any, NamedTuple
 
-from durable_queue._caching.entries import Result, entry_name, results_in, text_of
+from durable_queue._caching.entries import Result, UnderEveryKey, entry_name, results_in, text_of
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
@@ -95,7 +95,7 @@ class ByValue:
 
     async def look_up(self, call: IdentifiedCall) -> Completed | None:
         """Return the outcome of a hit, or None; raise what `outcome_of` raises."""
-        entries = await self._with_retries("get_entries", lambda: self._storage.get_entries([call.name]))
+        entries = await self._with_retries("get_entries", lambda: self._entries([call.name]))
         return self._hit(call, entries[call.name]) if entries else None
 
     def outcome_of(self, task: StoredTask, result: Result) -> Completed:
@@ -126,7 +126,7 @@ class ByValue:
     async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
         """Return the outcomes of the first tasks that are hits. An error is left to the attempt of its task."""
         calls = {task.id: self._call_or_none(task) for task in takewhile(self.may_hit, tasks)}
-        entries = await self._storage.get_entries({call.name for call in calls.values() if call})
+        entries = await self._entries(call.name for call in calls.values() if call)
         outcomes = {}
         for task_id, call in calls.items():
             if call is not None and call.name in entries:
@@ -165,8 +165,11 @@ class ByValue:
                         names[task.id] = call.name
             except (PayloadError, TaskNotFoundError):
                 unknown.add(task.id)
-        entries = await self._storage.get_entries(set(names.values())) if names else {}
+        entries = await self._entries(names.values()) if names else {}
         return unknown | {task_id for task_id, name in names.items() if name in entries}
+
+    def _entries(self, names: Iterable[str]) -> Awaitable[dict[str, CacheEntry]]:
+        return self._storage.get_entries(UnderEveryKey(names))
 
     def _call_or_none(self, task: StoredTask, results: Results | None = None) -> IdentifiedCall | None:
         # The hooks of the application can raise anything.

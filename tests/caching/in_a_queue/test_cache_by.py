@@ -13,6 +13,7 @@ from durable_queue import RateLimit, TaskContext, TaskStatus, task
 from durable_queue._caching.entries import results_in
 from durable_queue.capabilities import CacheEntry, SaveEntry
 from durable_queue.testing import run_until_idle
+from tests.encryption.support import both, old
 from tests.engine.common import HOUR, assert_task, atomic_only, leave_running, tries
 from tests.engine.effects import effects_of
 from tests.engine.functions.samples import calls
@@ -247,6 +248,16 @@ async def test_the_other_calls_are_not_remembered(start, how):
 
 
 # Stored results
+
+
+async def test_an_entry_is_found_under_an_older_key(start):
+    """S29.10: both by an attempt, and among many hits at once."""
+    send = sender()
+    await start(send, send.bind("ada"), encryption=old)
+
+    await start(send, send.bind("ada"), send.bind(same.bind("ada").output), send.bind("bob"), encryption=both)
+
+    assert calls == ["ada", "bob"]
 
 
 @pytest.mark.parametrize("first", [{}, {"cache_by": None, "cache": "arguments"}])

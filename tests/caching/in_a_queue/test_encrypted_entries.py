@@ -1,10 +1,15 @@
 """The entries of the cache in a store with keys."""
 
+from datetime import UTC, datetime
+
 import pytest
 
-from durable_queue import task
+from durable_queue import MemoryQueueStorage, task
+from durable_queue._caching.entries import UnderEveryKey
 from durable_queue._core import operations
-from durable_queue.storage import Capability, ForwardingStorage
+from durable_queue.encryption import Keys, cipher_of, new_key
+from durable_queue.encryption._storage import EncryptedStorage
+from durable_queue.storage import CacheEntry, Capability, ForwardingStorage, SaveEntry
 from durable_queue.testing import run_until_idle
 from tests.encryption.support import SECRET, both, files_with_secret, flipped, new, old, other
 from tests.engine.common import sqlite_only
@@ -96,3 +101,19 @@ async def test_no_plain_entry_is_left_after_reencrypt_and_compact(make, storage,
     await storage.compact()
 
     assert files_with_secret(tmp_path) == []
+
+
+async def test_a_new_key_empties_the_cache_of_a_function_without_cache_by(make):
+    """S29.10."""
+    assert [await is_hit(make(keys)) for keys in (old, both, both)] == [False, False, True]
+
+
+async def test_the_entry_under_the_first_key_wins():
+    """S29.10: release 0.6.0 has repeated the call after a new key, and so has left two entries."""
+    storage, secrets = MemoryQueueStorage(), [new_key(), new_key()]
+    layers = [EncryptedStorage(storage, cipher_of(Keys(keys))) for keys in (secrets, secrets[::-1])]
+    for number, layer in enumerate(layers):
+        await layer.agree(as_consumer=True)
+        await layer.apply([SaveEntry(CacheEntry("name", str(number), datetime.now(UTC)))])
+
+    assert [(await layer.get_entries(UnderEveryKey(["name"])))["name"].text for layer in layers] == ["0", "1"]
