@@ -81,7 +81,7 @@ class Ending:
             error.add_note(f"{name} could not be registered: {refusal}")
         for line in self.not_taken_up:
             error.add_note(line)
-        return error
+        return self.messages.with_gone_functions(error, self.run)
 
     def _failed(self, top: StoredTask, *, needs_manual_retry: bool) -> Exception:
         try:

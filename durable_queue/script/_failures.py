@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from durable_queue._operator.display import cut, describe_arguments, describe_count, label, short_id, visible
-from durable_queue.script._messages import Messages
+from durable_queue.script._messages import Messages, edit_repeats_calls
 from durable_queue.script._stored_run import StoredRun
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
@@ -66,10 +66,14 @@ class FailureList:
         return "\n".join([*lines, f"To see the arguments and the traceback of one: {command}"])
 
     def hints(self) -> list[str]:
-        """Return the sentences that explain these failures where their own errors would not."""
+        """Return the sentences that say what the errors of these failures do not."""
         texts = (f"{one.error} {one.stack_trace}" for task in self.tasks if (one := task.last_failure))
         is_about_loop = any(words in text for text in texts for words in _OF_ANOTHER_LOOP)
-        return [_ABOUT_EVENT_LOOPS] if is_about_loop else []
+        failed = {task.type for task in self.tasks if task.status is TaskStatus.FAILED}
+        cached = filter(self.run.is_cached_by_code, self.run.completed())
+        with_results = failed & {task.type for task in cached if task.children is None}
+        hints = [_ABOUT_EVENT_LOOPS] if is_about_loop else []
+        return [*hints, *map(edit_repeats_calls, sorted(with_results))]
 
 
 def with_arguments(task: StoredTask, run: StoredRun, messages: Messages) -> str:

@@ -57,6 +57,13 @@ def count_open_keys(run: StoredRun) -> dict[str, int]:
     return {function: sum(map(len, calls.values())) for function, calls in kept.items()}
 
 
+def failed_with_kept_keys(run: StoredRun, kept: KeptKeys) -> list[str]:
+    """Return the functions that have failed a run in a call with one of these keys."""
+    keys = {key for calls in kept.values() for equal in calls.values() for key in equal}
+    failed = (task for task in run.fatal_failures() if task.status is TaskStatus.FAILED)
+    return sorted({task.type for task in failed if task.idempotency_key in keys})
+
+
 class Keys:
     """Hands out the kept keys during one call of `run`.
 

@@ -85,6 +85,27 @@ def keys_are_given_up(function: str, count: int) -> str:
     )
 
 
+def key_was_kept(function: str) -> str:
+    """Return the note about a call that has failed with the idempotency key of an earlier run."""
+    return visible(
+        f"A call of {function} has failed with the idempotency key of an earlier run, so a service may only have "
+        "repeated its old answer. fresh=True gives all calls new keys; check first that no effect would happen twice."
+    )
+
+
+def edit_repeats_calls(function: str) -> str:
+    """Return the note about a function with ``cache=True`` that has both failures and results."""
+    return visible(
+        f"An edit of {function} repeats all its completed calls too. "
+        'To keep their results, give it cache="arguments" instead of cache=True.'
+    )
+
+
+def if_renamed(gone: Sequence[str]) -> str:
+    """Return the advice about functions that the last run has, and that are not registered."""
+    return visible(f'If you have renamed {listed(gone)}, keep the old name, as in @task(type="{gone[0]}").')
+
+
 def stopped(repeated: Sequence[str]) -> str:
     """Return the last line after Ctrl+C, given the functions whose calls it has cut short."""
     again = f" That run may repeat the interrupted calls of {listed(repeated)}." if repeated else ""
@@ -220,6 +241,12 @@ class Messages:
         return QueueStateError(
             f"the run cannot go on. {explanation} For the ways out: durable-queue why {self.file} {ROOT_KEY}"
         )
+
+    def with_gone_functions(self, error: QueueStateError, run: StoredRun) -> QueueStateError:
+        """Return a refusal, with a note if the run has functions that are not registered."""
+        if gone := sorted({task.type for task in run.tasks.values()} - self.registry.types.keys()):
+            error.add_note(if_renamed(gone))
+        return error
 
     def call(self, task: StoredTask, run: StoredRun) -> str:
         """Return a task as a call. Only paths and numbers are shown, because any text may be a secret."""

@@ -32,10 +32,12 @@ class Forgotten(NamedTuple):
     Attributes:
         number: how many there were.
         calls: some of them with their arguments, as they are shown on a terminal.
+        by_value: those whose value of `cache_by` is known, by its digest. Each has its text in `calls`, or "".
     """
 
     number: int
     calls: list[str]
+    by_value: dict[str, str]
 
 
 class Carried(NamedTuple):
@@ -99,13 +101,16 @@ class Record:
 
     def to_text(self) -> str:
         """Return the value of the entry."""
+        keys, forgotten = self.carried or Carried({}, {})
         data = {
             "folder": self.folder,
             "process": self.process,
             "policies": {name: policy_to_json(policy) for name, policy in self.policies.items()},
             "functions": {name: vars(function) for name, function in self.functions.items()},
             "files": self.files,
-            "carried": self.carried,
+            # Release 0.6.0 would ignore the whole record if "carried" had more fields.
+            "carried": self.carried and [keys, {name: one[:2] for name, one in forgotten.items()}],
+            "by_value": {name: one.by_value for name, one in forgotten.items()},
         }
         return json.dumps(data, separators=(",", ":"))
 
@@ -120,7 +125,10 @@ def record_in(root: StoredTask) -> Record | None:
         record.files = data["files"]
         if carried := data.get("carried"):
             keys, forgotten = carried
-            record.carried = Carried(keys, {name: Forgotten(*one) for name, one in forgotten.items()})
+            record.carried = Carried(keys, {})
+            for name, (number, calls) in forgotten.items():
+                by_value = data.get("by_value", {}).get(name, {})
+                record.carried.forgotten[name] = Forgotten(number, calls, by_value)
     except (KeyError, TypeError, ValueError):
         return None
     return record

@@ -84,7 +84,7 @@ class Resuming:
         if loss := describe_count(len(completed), "completed task") if completed else self._other_loss():
             record = record_in(self.root)
             where = messages.elsewhere(record.folder if record else None) if is_elsewhere else ""
-            raise self.messages.other_run(self.root, loss, where)
+            raise self.messages.with_gone_functions(self.messages.other_run(self.root, loss, where), self.run)
 
     # What beginning anew would do
 

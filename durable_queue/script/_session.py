@@ -143,6 +143,10 @@ class Session:
         root_type = self._registry.of(call)
         if program.reads_key(root_type.name) and call.enqueue_options.get("idempotency_key") is None:
             root_type.notices.warn(messages.ROOT_KEY_IS_CONSTANT)
+        if any(map(program.has_cache_by, self._registry.types)):
+            from durable_queue.script._renames import warn_of_renames
+
+            warn_of_renames(queue, self._registry)
         has_returned = self._has_last_run_returned()
         record = program.new_record()
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
@@ -314,7 +318,15 @@ class Session:
 
             for line in lines_about(run, record.carried.forgotten, self._messages):
                 say(line)
-        Ending(run, self._queue, self._messages, not_taken_up).report()
+        try:
+            Ending(run, self._queue, self._messages, not_taken_up).report()
+        except (QueueStateError, TaskFailedError) as error:
+            from durable_queue.script._keys import failed_with_kept_keys
+
+            functions = failed_with_kept_keys(run, record.carried.keys) if record.carried else []
+            for function in filter(program.reads_key, functions):
+                error.add_note(messages.key_was_kept(function))
+            raise
         _tell_of_lost_keys(run, program)
 
     def _work(self, tick: Tick) -> None:

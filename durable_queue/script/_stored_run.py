@@ -10,6 +10,7 @@ from functools import cached_property
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._engine import notices
+from durable_queue._engine.caching.by_value import identify
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._util.templates import Results
 from durable_queue.script._marks import RETURNED, ROOT_KEY, Identity, identity_in, mark_of
@@ -80,6 +81,10 @@ class StoredRun:
         """Whether the function of a task has `cache_by`, and so is safe to call again only with a stored result."""
         found = self._registry.types.get(task.type)
         return found is not None and found.cache_by is not None
+
+    def is_cached_by_code(self, task: StoredTask) -> bool:
+        """Whether the function of a task has ``cache=True``, and so loses its results by an edit."""
+        return self.is_cached(task) and self._registry.types[task.type].cache is True
 
     def may_have_effect(self, task: StoredTask) -> bool:
         """Whether the function of a task has not declared with `cache` that it only computes a result."""
@@ -165,6 +170,17 @@ class StoredRun:
             return None
         order = found.signature.parameters if found.signature else given
         return {name: given[name] for name in (*order, *given) if name in given}
+
+    def value_of(self, task: StoredTask) -> str | None:
+        """Return a digest of what `cache_by` gives for a task. It is empty without a value, and None if unknown."""
+        if not self.has_cache_by(task):
+            return ""
+        if (results := self._results_of(task.output_ids)).keys() >= set(task.output_ids):
+            # The hooks of the application can raise anything.
+            with suppress(Exception), notices.muted():
+                call = identify(task, self._registry.types[task.type], results)
+                return call.name if call else ""
+        return None
 
     def result_of(self, task: StoredTask) -> object:
         """Return the result of a completed task; None if it cannot be read."""

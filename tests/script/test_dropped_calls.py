@@ -1,17 +1,19 @@
 """A new beginning says which unfinished calls it has forgotten, if the root does not ask for them again."""
 
+import json
 import sys
 
 import pytest
 
 from durable_queue import TaskFailedError, run, task
 from durable_queue.encryption import Keys, new_key
+from durable_queue.script._record import Carried, Forgotten, Record
 from tests.script import world
 
 DROPPED = "Beginning anew has dropped at least {} of send, which the root did not ask for again."
 ADVICE = (
-    "That is fine if you have removed them. If the root has an effect of its own, such as emptying an inbox, "
-    "give it rerun_interrupted=False."
+    "That is fine if you have removed or corrected them. If the root has an effect of its own, such as "
+    "emptying an inbox, give it rerun_interrupted=False."
 )
 
 inbox = []
@@ -104,3 +106,59 @@ def test_the_advice_makes_the_run_go_on(start):
 
     assert start([], root=empty_inbox_once) == []
     assert start.result == ["Dear ada", "Dear bob"]
+
+
+@task(cache_by=lambda order: None if order == "test" else order)
+def confirm(order: str, text: str) -> None:
+    world.enter(text)
+
+
+@task
+def look_up(order: str) -> str:
+    world.enter("look_up")
+    return order
+
+
+@task
+def confirm_all() -> list[None]:
+    """A row has an order and a text. An order that ends with a question mark is looked up first."""
+    world.enter("root")
+    return [
+        confirm.bind(look_up.bind(order[:-1]).output if order.endswith("?") else order, text).output
+        for order, text in map(str.split, inbox)
+    ]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "dropped"),
+    [
+        (["1 good", "2 bad"], ["3 good", "test good"], True),
+        (["1 bad", "2 bad"], ["1 good", "3 good"], True),
+        (["2 bad", "2 bad"], [], True),
+        (["1 good", "2 bad"], ["2 good"], False),
+        (["2 bad", "2 good"], [], False),
+        (["2 bad"], ["2? good"], False),
+        (["2? good"], ["2 good"], False),
+    ],
+    ids=["others", "one of two", "equal", "corrected", "sent", "new is unknown", "old is unknown"],
+)
+def test_calls_with_cache_by_are_compared_by_value(start, monkeypatch, first, second, dropped):
+    """S30.18: the values outlast a run whose root fails."""
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    start(first, "bad", "look_up", root=confirm_all)
+    start([], "root", root=confirm_all)
+
+    lines = start(second, "look_up", root=confirm_all)
+
+    heading = DROPPED.format("1 unfinished call").replace("send", "confirm")
+    assert [line for line in lines if "confirm" in line] == [
+        heading,
+        "  confirm(order='2', text='bad')",
+    ] * dropped
+
+
+def test_what_is_carried_keeps_the_form_that_0_6_0_reads():
+    record = Record("folder", "process", {})
+    record.carried = Carried({}, {"send": Forgotten(1, ["send(1)"], {"digest": "send(1)"})})
+
+    assert json.loads(record.to_text())["carried"] == [{}, {"send": [1, ["send(1)"]]}]

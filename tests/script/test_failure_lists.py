@@ -11,6 +11,7 @@ import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage, TaskFailedError, run, task
 from durable_queue.encryption import Keys, new_key
+from tests.script import world
 
 
 @task
@@ -173,3 +174,36 @@ def test_an_object_of_an_earlier_event_loop_is_explained():
     run(fetch.bind(), MemoryQueueStorage())
     assert "Each call of run has its own event loop" in failure_of(fetch.bind())
     assert "event loop" not in failure_of(merge.bind(["a"]))
+
+
+ASKS = """
+@task(cache={cache!r})
+def ask(row: str) -> str:
+    world.enter(row)
+    return row
+
+@task
+def f() -> list[str]:
+    return [ask.bind(row).{output} for row in {rows!r}]
+"""
+
+
+@pytest.mark.parametrize(
+    ("cache", "rows", "is_told"),
+    [(True, "ab", True), (True, "b", False), ("arguments", "ab", False), (False, "ab", False)],
+)
+def test_the_list_says_if_an_edit_would_repeat_the_completed_calls(edited, cache, rows, is_told):
+    """S30.6."""
+    world.broken.add("b")
+    tolerated = edited(ASKS.format(cache=cache, rows=rows, output="output_or('')"))
+    source = ASKS.format(cache=cache, rows=rows, output="output")
+    with pytest.raises(TaskFailedError) as raised:
+        edited(source)
+
+    for lines in tolerated.lines, raised.value.__notes__:
+        assert any("An edit of ask" in one and 'cache="arguments"' in one for one in lines) == is_told
+    if is_told:
+        world.reset()
+        assert (
+            edited(source.replace("True", "'arguments'").replace("return row", "return row * 2")).calls == 1
+        )

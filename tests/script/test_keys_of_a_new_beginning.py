@@ -346,3 +346,30 @@ def test_the_keys_outlast_a_crash_between_the_old_run_and_the_new(store, monkeyp
                 run(bill.bind(), store, encryption=encryption)
 
     assert keys_of(store, encryption=encryption) == first
+
+
+@task
+def with_note() -> list[int | None]:
+    return [price.bind(1).output, note.bind().output]
+
+
+@pytest.mark.parametrize(
+    ("call", "is_told"),
+    [
+        (bill.bind(), True),
+        (bill.bind("charge_once"), True),
+        (bill.bind(key="own"), False),
+        (with_note.bind(), False),
+    ],
+    ids=["uncached", "cache_by", "its own key", "no use for a key"],
+)
+def test_a_failure_with_a_kept_key_names_the_way_out(store, call, is_told):
+    """S30.17."""
+    world.broken.update(["charge", "note"])
+    told = []
+    for fresh in False, False, True:
+        with pytest.raises(TaskFailedError) as raised:
+            run(call, store, fresh=fresh)
+        told.append(any("idempotency key" in one and "fresh=True" in one for one in raised.value.__notes__))
+
+    assert told == [False, is_told, False]

@@ -65,3 +65,56 @@ def test_another_call_replaces_the_run_only_if_all_results_are_stored(edited):
         edited(script(["test", "eve"]))
     with pytest.raises(QueueStateError, match="would forget 1 completed task"):
         edited(script(["test", "eve"]), "f.bind(1)")
+
+
+ADVICE = 'If you have renamed send, keep the old name, as in @task(type="send").'
+
+
+def renamed(source):
+    return source.replace("send", "mail")
+
+
+@pytest.mark.parametrize(("name", "root"), [("to", "f"), ("address", "f"), ("to", "g")])
+def test_a_renamed_function_gets_a_warning_before_its_first_call(edited, caplog, name, root):
+    """S30.2: also if its parameter or the root is renamed with it."""
+    edited(script(["ada"]))
+    before = []
+    world.hooks["ada"] = lambda: before.extend(caplog.messages)
+
+    [warning] = edited(
+        renamed(script(["ada"], name)).replace("def f", f"def {root}"), f"{root}.bind()"
+    ).warnings
+
+    assert warning.startswith("'mail' has cache_by")
+    assert warning.endswith(ADVICE)
+    assert warning in before
+
+
+@pytest.mark.parametrize(
+    ("second", "call"),
+    [
+        (renamed(script(["ada"])).replace("@task(", '@task(type="send", '), "f.bind()"),
+        (script([]) + renamed(script(["ada"])), "f.bind()"),
+        ((script([]) + renamed(script(["ada"]))).replace("def f", "def g"), "g.bind()"),
+        (renamed(script(["ada"], "url")).replace("def f", "def g"), "g.bind()"),
+    ],
+    ids=["the advice", "a further function", "only the root is gone", "another script"],
+)
+def test_other_edits_get_no_such_warning(edited, second, call):
+    """S30.2."""
+    edited(script(["ada"]))
+
+    assert edited(second, call).warnings == []
+
+
+@pytest.mark.parametrize("call", ["f.bind()", "f.bind(1)"])
+def test_the_refusal_after_a_rename_names_the_way_out(edited, call):
+    """S30.5, S30.6."""
+    fail(edited, ["ada", "bob"])
+    source = renamed(script(["ada", "bob"]))
+
+    with pytest.raises(QueueStateError) as raised:
+        edited(source, call)
+
+    assert ADVICE in raised.value.__notes__
+    assert edited(source.replace("@task(", '@task(type="send", '), call).calls == 1

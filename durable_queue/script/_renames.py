@@ -1,0 +1,37 @@
+"""Warns if a function with `cache_by` seems to have been renamed, because its entries are stored under its name."""
+
+from __future__ import annotations
+
+from durable_queue._engine.notices import Notice
+from durable_queue._engine.registry.registry import Registry
+from durable_queue.blocking import BlockingQueue
+from durable_queue.script._messages import if_renamed
+from durable_queue.tasks import StoredTask, TaskStatus
+
+_PAGE = 100
+
+_IS_NEW = "{} has cache_by and is new, so it repeats the calls that have completed under another name."
+
+
+def warn_of_renames(queue: BlockingQueue, registry: Registry) -> None:
+    """Warn of each function with `cache_by` that the last run lacks, if a function of that run is gone."""
+    by_value = [one for one in registry.types.values() if one.cache_by is not None]
+    new = [one for one in by_value if not queue.get_tasks(type=one.name, limit=1)]
+    if not (new and (gone := _gone_functions(queue, registry))):
+        return
+    # The oldest task is the root. If that is gone too, the last run may be that of another script.
+    is_same_script = queue.get_tasks(limit=1)[0].type in registry.types
+    for function in new:
+        parameters = function.signature.parameters.keys() if function.signature else set()
+        similar = [name for name, task in gone.items() if parameters & task.payload.keys()]
+        if similar or is_same_script:
+            function.notices.warn(Notice("renamed", f"{_IS_NEW} {if_renamed(similar or list(gone))}"))
+
+
+def _gone_functions(queue: BlockingQueue, registry: Registry) -> dict[str, StoredTask]:
+    """Return, for each function that is not registered, a task that may have stored a result."""
+    found, after = dict[str, StoredTask](), None
+    while page := queue.get_tasks(status=TaskStatus.COMPLETED, limit=_PAGE, after=after):
+        found |= {one.type: one for one in page if one.type not in registry.types and one.children is None}
+        after = page[-1]
+    return found
