@@ -1,4 +1,4 @@
-"""The digests are a stored format. Release 0.5.0 has produced the expected ones, so do not record them anew."""
+"""The digests are a stored format. Earlier releases have produced the expected ones, so do not record them anew."""
 
 import importlib
 import json
@@ -24,3 +24,13 @@ def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch):
 
     names = [name for name in expected if not (IS_WINDOWS and name.endswith(OF_POSIX))]
     assert {name: found.get(name) for name in names} == {name: expected[name] for name in names}
+
+
+def test_cache_by_has_the_entries_of_0_6_0(monkeypatch):
+    """S29.20."""
+    monkeypatch.syspath_prepend(PINNED)
+    expected = json.loads((PINNED / "cache_by.json").read_text())
+
+    found = importlib.import_module("pinned_values").stored_entries()
+
+    assert {name: found.get(name) for name in expected} == expected

@@ -1,10 +1,12 @@
 import secrets
 import shutil
+from functools import cache
 from pathlib import Path
 
 import pytest
 
 from durable_queue.storage import ForwardingStorage
+from tests.compat.releases import COMMITS, THIS_RELEASE
 from tests.storage.sqlite.earlier_program import archive_of
 
 
@@ -14,11 +16,24 @@ def wrap(request):
     return ForwardingStorage if request.param == "forwarded" else lambda storage: storage
 
 
+@pytest.fixture(scope="session")
+def source_of(tmp_path_factory):
+    """A function from the number of a release, or "this", to the folder of its packages."""
+
+    @cache
+    def source_of(release):
+        if release == "this":
+            return THIS_RELEASE
+        folder = tmp_path_factory.mktemp("release")
+        shutil.unpack_archive(archive_of(COMMITS[release], folder), folder)
+        return folder
+
+    return source_of
+
+
 @pytest.fixture(scope="module")
-def earlier_release(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release")
-    shutil.unpack_archive(archive_of("d02c466", folder), folder)
-    return folder
+def earlier_release(source_of):
+    return source_of("0.3.0")
 
 
 @pytest.fixture(params=["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)])

@@ -9,6 +9,15 @@ from pathlib import Path
 import durable_queue
 
 THIS_RELEASE = Path(durable_queue.__file__).parents[1]
+COMMITS = {
+    "0.1.0": "d8ad652",
+    "0.2.0.dev0": "4901caf",
+    "0.3.0": "d02c466",
+    "0.4.0": "2c04459",
+    "0.5.0": "75df17a1",
+    "0.6.0": "ed9de5c6",
+}
+BOTH_WAYS = [("0.6.0", "this"), ("this", "0.6.0")]
 
 
 def run_program(program, release, store, keys, *commands, meanwhile=None):

@@ -1,7 +1,6 @@
 """A state file gives all its hits after an upgrade, and after going back. Each release writes its own file."""
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -9,12 +8,10 @@ from pathlib import Path
 import pytest
 
 from durable_queue.encryption import new_key
-from tests.compat.releases import THIS_RELEASE
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.compat.releases import BOTH_WAYS
 
 pytestmark = pytest.mark.slow
 
-COMMITS = {"0.4.0": "2c04459", "0.5.0": "75df17a1"}
 PINNED = Path(__file__).parents[1] / "caching" / "pinned"
 SCRIPT = """
 import sys
@@ -26,14 +23,6 @@ keys = Keys(sys.argv[1:]) if sys.argv[1:] else None
 labels = durable_queue.run(everything.bind(Row(1), fails=False), "tool.db", tasks=TASKS, encryption=keys)
 print(durable_queue.__file__, " ".join(sorted(labels)), " ".join(sorted(PAID)), sep="\\n")
 """
-
-
-@pytest.fixture(scope="module")
-def releases(tmp_path_factory):
-    folders = {name: tmp_path_factory.mktemp("release") for name in COMMITS}
-    for name, folder in folders.items():
-        shutil.unpack_archive(archive_of(COMMITS[name], folder), folder)
-    return folders | {"this": THIS_RELEASE}
 
 
 def start(release, folder, keys):
@@ -48,13 +37,15 @@ def start(release, folder, keys):
 
 
 @pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
-@pytest.mark.parametrize(("writer", "reader"), [("0.4.0", "this"), ("0.5.0", "this"), ("this", "0.5.0")])
-def test_no_call_is_paid_for_again(releases, tmp_path, writer, reader, keys):
+@pytest.mark.parametrize(
+    ("writer", "reader"), [("0.4.0", "this"), ("0.5.0", "this"), ("this", "0.5.0"), *BOTH_WAYS]
+)
+def test_no_call_is_paid_for_again(source_of, tmp_path, writer, reader, keys):
     """S29.19, S29.20."""
     # It gives the results a warning to keep.
     (tmp_path / "prompts").mkdir()
     (tmp_path / "prompts" / "ask.txt").write_text("text")
-    labels, paid = start(releases[writer], tmp_path, keys)
+    labels, paid = start(source_of(writer), tmp_path, keys)
     assert paid == labels
 
-    assert start(releases[reader], tmp_path, keys) == (labels, "")
+    assert start(source_of(reader), tmp_path, keys) == (labels, "")

@@ -1,7 +1,6 @@
-"""An upgrade repeats no payment and no mail. Releases 0.4.0 and 0.5.0 themselves make the runs that come before it."""
+"""An upgrade repeats no payment and no mail. The earlier releases themselves make the runs that come before it."""
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -9,12 +8,10 @@ from pathlib import Path
 import pytest
 
 from durable_queue.encryption import new_key
-from tests.compat.releases import THIS_RELEASE
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.compat.releases import BOTH_WAYS
 
 pytestmark = pytest.mark.slow
 
-COMMITS = {"0.4.0": "2c04459", "0.5.0": "75df17a1"}
 EARLIER_OPTIONS = {"0.4.0": "cache=True", "0.5.0": 'cache="arguments"'}
 CACHE_BY = "cache_by=lambda row: row.address"
 
@@ -92,24 +89,17 @@ def root() -> list[str | None]:
 """
 PAID = ("returned", "500 500 500 500 500")
 
-each_release = pytest.mark.parametrize("release", COMMITS)
+each_release = pytest.mark.parametrize("release", EARLIER_OPTIONS)
+both_ways = pytest.mark.parametrize(("writer", "reader"), BOTH_WAYS)
 plain_and_encrypted = pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
 
 
-@pytest.fixture(scope="module")
-def releases(tmp_path_factory):
-    folders = {name: tmp_path_factory.mktemp("release") for name in COMMITS}
-    for name, folder in folders.items():
-        shutil.unpack_archive(archive_of(COMMITS[name], folder), folder)
-    return folders
-
-
 @pytest.fixture
-def start(releases, tmp_path):
+def start(source_of, tmp_path):
     """Return a function that runs a script, and returns its sorted lines as pairs of a first word and the rest."""
 
-    def start(source, keys, *, release=None, fault=""):
-        library = releases.get(release, THIS_RELEASE)
+    def start(source, keys, *, release="this", fault=""):
+        library = source_of(release)
         source = source.replace("OPTION", EARLIER_OPTIONS.get(release, CACHE_BY))
         (tmp_path / "tool.py").write_text(START + source + END)
         environment = os.environ | {"PYTHONPATH": str(library), "FAULT": fault}
@@ -169,3 +159,24 @@ def test_cache_by_takes_the_results_of_a_run_that_has_returned_but_none_of_anoth
     lines = start(MAILS.replace("OPTION)", "OPTION, version=2)"), [])
 
     assert lines == [("reminder", "a"), ("returned", "a@old b@old None")]
+
+
+@both_ways
+@plain_and_encrypted
+def test_kept_keys_pass_between_releases(start, writer, reader, keys):
+    """S30.17: the second run stores the keys of the first, which its own ids would not give."""
+    first = start(PAYMENTS, keys, release=writer, fault="lost answers")
+    edited = PAYMENTS.replace("price.bind(7)", "price.bind(8)")
+    assert start(edited, keys, release=writer, fault="lost answers") == first
+
+    assert start(PAYMENTS, keys, release=reader) == sorted([*first, PAID])
+
+
+@both_ways
+@plain_and_encrypted
+def test_the_entries_of_cache_by_pass_between_releases(start, writer, reader, keys):
+    """S29.20: the first run has returned, so only the entries know of its mails."""
+    assert ("mail", "a") in start(MAILS, keys, release=writer)
+    edited = MAILS.replace('"old"', '"new"').replace('"ab"', '"abc"').replace("hello", "welcome")
+
+    assert start(edited, keys, release=reader) == [("mail", "c"), ("returned", "a@old b@old c@new None")]

@@ -1,6 +1,5 @@
 """A consumer of release 0.5.0 knows neither `replace` nor `reschedule`."""
 
-import shutil
 from contextlib import closing
 
 import pytest
@@ -9,20 +8,12 @@ from durable_queue import QueueStateError
 from durable_queue.encryption import new_key
 from tests.compat.consuming_program import queue_at, upload
 from tests.compat.releases import run_program
-from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release")
-    shutil.unpack_archive(archive_of("75df17a1", folder), folder)
-    return folder
-
-
 @pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
-def test_both_requests_are_refused_and_nothing_is_stored(release, new_store, keys):
+def test_both_requests_are_refused_and_nothing_is_stored(source_of, new_store, keys):
     """S19.3."""
     address = new_store()
 
@@ -39,4 +30,4 @@ def test_both_requests_are_refused_and_nothing_is_stored(release, new_store, key
                 queue.reschedule(task_id, delay=0, priority=1)
             assert queue.get_tasks() == before
 
-    run_program("consuming_program.py", release, address, keys, "wait", meanwhile=ask)
+    run_program("consuming_program.py", source_of("0.5.0"), address, keys, "wait", meanwhile=ask)
