@@ -8,28 +8,24 @@ from __future__ import annotations
 import json
 import os
 import platform
-import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Lock, Thread
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import attrs
 
 from durable_queue.errors import WAYS_BESIDE_CONSUMER, QueueInUseError, StorageError
 from durable_queue.health import Consumer, Outage
 from durable_queue_sqlite._file.folder_lock import FolderLock
+from durable_queue_sqlite._file.lock_file import LockFile
 from durable_queue_sqlite._file.opening import MEMORY, Identity, identity
-from durable_queue_sqlite._file.owner import create_file
 
 if sys.platform != "win32":
     import fcntl
-
-if TYPE_CHECKING:
-    from filelock import FileLock
 
 _NOTE_AT: Final = int(sys.platform == "win32")
 """Where the holder's JSON begins: on Windows the first byte is locked against reading too."""
@@ -49,9 +45,9 @@ _kept: dict[tuple[int, str], Callable[[], bool]] = {}
 class FileConsumerLock:
     """The exclusive right to consume (S7.9): a lock on a file beside the database, or a flag for ``:memory:``.
 
-    The operating system drops the lock with the process. A forked child does not keep it: filelock closes the
-    inherited descriptor there. All versions of this adapter respect the lock file. The holder also takes a
-    `FolderLock`, which keeps other consumers out even if somebody deletes the lock file.
+    The operating system drops the lock with the process, and a forked child does not keep it. All versions of this
+    adapter respect the lock file. The holder also takes a `FolderLock`, which keeps other consumers out even if
+    somebody deletes the lock file.
 
     Args:
         path: the resolved path of the database.
@@ -60,7 +56,7 @@ class FileConsumerLock:
     def __init__(self, path: str) -> None:
         self._path = path
         self._lock_path = MEMORY if path == MEMORY else f"{path}.lock"
-        self._lock: FileLock | None = None
+        self._lock: LockFile | None = None
         self._folder_lock = FolderLock(path)
         self._outputs_lock = FolderLock(path, _OUTPUTS)
         self._lost: FolderLock | None = None
@@ -270,23 +266,16 @@ class FileConsumerLock:
             lost.release()
 
     def _take(self, find_holder: Callable[[], Consumer | None]) -> None:
-        from filelock import FileLock, Timeout  # noqa: PLC0415 - slow to load, and only for a consumer
-
-        # Every user who may write to the database may consume it.
-        mode = stat.S_IMODE(os.stat(self._path).st_mode) & 0o666 | 0o600  # noqa: PTH116 - the path is text
-        # Not per thread: a queue takes the lock in one thread and may close in another.
-        lock = FileLock(self._lock_path, mode=mode, thread_local=False)
+        lock, is_locked = LockFile(self._lock_path, self._path), False
         holder, give_up_at = None, time.monotonic() + 1
         try:
             # A refusal without a holder comes from another process's look at the lock.
-            while not lock.is_locked and time.monotonic() < give_up_at:
+            while not is_locked and time.monotonic() < give_up_at:
                 if (holder := find_holder()) is not None and holder.is_confirmed:
                     break
-                if sys.platform != "win32":
-                    create_file(Path(self._lock_path), mode, like=Path(self._path))
                 self._outputs_lock.acquire()
-                with suppress(Timeout):
-                    lock.acquire(timeout=0.002, poll_interval=0.001)
+                if not (is_locked := lock.try_acquire()):
+                    time.sleep(0.001)
         except PermissionError as error:
             raise StorageError(
                 f"{self._path}: {self._lock_path}, by which one queue consumes at a time, belongs to another user who "
@@ -294,7 +283,7 @@ class FileConsumerLock:
                 "and keep the queue in a folder that is not open to all",
                 kind="denied",
             ) from error
-        if not lock.is_locked:
+        if not is_locked:
             raise QueueInUseError(
                 f"{self._path}: another live queue consumes this file, in this or another process: "
                 f"{holder or Consumer()}; {WAYS_BESIDE_CONSUMER}"

@@ -9,16 +9,12 @@ the lock file decides between them. Windows needs no folder lock, because an ope
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import suppress
 from hashlib import blake2b
-from threading import Lock
 
 from durable_queue_sqlite._file import ofd
+from durable_queue_sqlite._file.descriptors import descriptors, no_fork
 from durable_queue_sqlite._file.opening import identity
-
-_descriptors: dict[FolderLock, int] = {}
-_no_fork = Lock()
 
 
 class FolderLock:
@@ -42,15 +38,15 @@ class FolderLock:
 
     def acquire(self) -> None:
         """Hold it until `release` or the end of this process."""
-        if ofd.ABI is not None and self not in _descriptors:
-            with _no_fork, suppress(OSError):
-                _descriptors[self] = os.open(self._folder, os.O_RDONLY)
-                ofd.set_shared(_descriptors[self], self._byte(), 1)
+        if ofd.ABI is not None and self not in descriptors:
+            with no_fork, suppress(OSError):
+                descriptors[self] = os.open(self._folder, os.O_RDONLY)
+                ofd.set_shared(descriptors[self], self._byte(), 1)
 
     def release(self) -> None:
         """Release it, if this object holds it."""
-        with _no_fork:
-            if (descriptor := _descriptors.pop(self, None)) is not None:
+        with no_fork:
+            if (descriptor := descriptors.pop(self, None)) is not None:
                 # A child that is being started has the descriptor too.
                 ofd.set_shared(descriptor, 0, 0, keep=False)
                 os.close(descriptor)
@@ -61,19 +57,3 @@ class FolderLock:
         return int.from_bytes(
             blake2b(os.fsencode(f"{self._name}/{inode}{self._fact}"), digest_size=7).digest()
         )
-
-
-def _after_fork_in_child() -> None:
-    """Close the inherited descriptors, which would keep the locks after the parent's death."""
-    _no_fork.release()
-    while _descriptors:
-        with suppress(OSError):
-            os.close(_descriptors.popitem()[1])
-
-
-if sys.platform != "win32":
-    os.register_at_fork(
-        before=_no_fork.acquire,
-        after_in_parent=_no_fork.release,
-        after_in_child=_after_fork_in_child,
-    )

@@ -25,6 +25,20 @@ def test_an_adapter_imports_only_public_modules(package):
     assert found == set()
 
 
+def test_filelock_is_imported_only_on_windows():
+    """Its audit hook refuses forks in parallel threads, and slows the whole program."""
+    users = {name: text for name, file in MODULES.items() if "filelock" in (text := file.read_text("utf-8"))}
+
+    assert [name for name, text in users.items() if imports_filelock_on_posix(ast.parse(text))] == []
+
+
+def imports_filelock_on_posix(node):
+    if isinstance(node, ast.Import | ast.ImportFrom | ast.Call):
+        return "filelock" in ast.unparse(node)
+    is_for_windows = isinstance(node, ast.If) and ast.unparse(node.test) == "sys.platform == 'win32'"
+    return any(map(imports_filelock_on_posix, node.orelse if is_for_windows else ast.iter_child_nodes(node)))
+
+
 def test_the_time_is_read_in_one_place():
     """S12.1: in the library only the clock asks the computer for the time."""
     readers = {

@@ -14,8 +14,6 @@ _QUEUE = """
     from tests.helpers.support import Work
 
     children, fork_outside = [], None
-    # From Python 3.12 on filelock refuses a fork while another thread forks.
-    alone = threading.Lock()
 
     async def run_queue():
         global queue
@@ -59,8 +57,7 @@ _COROUTINE = """
 _PLAIN = """
     def work(task, context):
         if task.n % 4 == 0:
-            with alone:
-                child = os.fork()
+            child = os.fork()
             if child:
                 children.append(child)
                 return
@@ -87,12 +84,11 @@ _MULTIPROCESSING = """
 
     def work(task, context):
         if task.n % 4 == 0:
-            with alone:
-                process = multiprocessing.get_context("fork").Process(target=in_child, args=(task.n,))
-                process.start()
-                process.join()
-                assert process.exitcode == 7
-                children.append(os.fork() or os._exit(7))
+            process = multiprocessing.get_context("fork").Process(target=in_child, args=(task.n,))
+            process.start()
+            process.join()
+            assert process.exitcode == 7
+            children.append(os.fork() or os._exit(7))
 """
 
 _RETURNS = """

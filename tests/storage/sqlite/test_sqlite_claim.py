@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import errno
 import os
 import threading
 from contextlib import suppress
@@ -14,10 +15,11 @@ from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, QueueInUs
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file import ofd
 from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
+from durable_queue_sqlite._file.lock_file import LockFile
 from tests.engine.handlers import Threaded
 from tests.helpers.platforms import not_on_windows, removes_open_files
 from tests.helpers.support import Work
-from tests.helpers.waiting import eventually
+from tests.helpers.waiting import eventually, until
 from tests.storage.sqlite.support import run_python
 
 pytestmark = pytest.mark.medium
@@ -74,6 +76,69 @@ def test_a_forked_child_does_not_keep_the_claim_of_its_dead_parent(path):
     assert run_python(program, path).strip() == "None"
 
 
+@not_on_windows("this system does not fork")
+@pytest.mark.parametrize("fork", ["os.fork", "ctypes.PyDLL(None).fork"])
+def test_a_forked_child_cannot_release_the_lock_of_its_parent(path, fork):
+    path.touch()
+    program = f"""
+        import ctypes, os, sys
+        from durable_queue_sqlite._file.lock_file import LockFile
+
+        first, second = (LockFile(sys.argv[1] + ".lock", sys.argv[1]) for _ in range(2))
+        first.try_acquire()
+        if not {fork}():
+            first.release()
+            os._exit(0)
+        os.wait()
+        print(second.try_acquire())
+        first.release()
+        print(second.try_acquire())
+    """
+    assert run_python(program, path).split() == ["False", "True"]
+
+
+@not_on_windows("it has filelock")
+def test_a_consumer_adds_no_audit_hook(path):
+    """The hook of filelock refuses forks in parallel tasks, and slows the whole program."""
+    program = """
+        import sys
+        sys.addaudithook = print
+        from durable_queue import BlockingQueue
+        from durable_queue_sqlite import SqliteQueueStorage
+
+        with BlockingQueue(SqliteQueueStorage(sys.argv[1])):
+            print("filelock" in sys.modules)
+    """
+    assert run_python(program, path).strip() == "False"
+
+
+@not_on_windows("it has filelock")
+def test_a_link_in_place_of_the_lock_file_is_not_followed(path):
+    path.write_text("precious")
+    path.with_name("q.db.lock").symlink_to(path)
+
+    with pytest.raises(OSError, match="links"):
+        FileConsumerLock(str(path)).acquire()
+
+    assert path.read_text() == "precious"
+
+
+@not_on_windows("it has filelock")
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_lock_that_is_refused_or_deleted_meanwhile_is_tried_again(path, monkeypatch, is_deleted):
+    def flock(*_):
+        monkeypatch.undo()
+        if not is_deleted:
+            raise OSError(errno.EACCES, "taken")
+        path.with_name("q.db.lock").unlink()
+
+    path.touch()
+    monkeypatch.setattr("fcntl.flock", flock)
+
+    with FileConsumerLock(str(path)).held():
+        assert not LockFile(f"{path}.lock", str(path)).try_acquire()
+
+
 @not_on_windows("Windows has no lock on the folder to ask instead")
 async def test_an_unreadable_lock_file_is_not_free(path, monkeypatch):
     real_open = Path.open
@@ -95,8 +160,6 @@ async def test_an_unreadable_lock_file_is_not_free(path, monkeypatch):
 @pytest.mark.parametrize("is_step", [False, True])
 def test_a_closed_blocking_queue_keeps_the_claim_for_a_thread(path, is_step):
     """S7.12: and gives it up, as other processes see it, once the thread has ended."""
-    from filelock import FileLock  # noqa: PLC0415 - the import warns where the Windows check hides fcntl
-
     began, end = threading.Event(), threading.Event()
 
     def work(*_):
@@ -116,8 +179,9 @@ def test_a_closed_blocking_queue_keeps_the_claim_for_a_thread(path, is_step):
         assert holder(path).is_stopped
     finally:
         end.set()
-    with FileLock(f"{path}.lock", timeout=60):
-        pass
+    lock = LockFile(f"{path}.lock", str(path))
+    until(lock.try_acquire)
+    lock.release()
 
 
 @pytest.mark.parametrize(("is_thread", "is_stopped"), [(True, True), (True, False), (False, True)])

@@ -259,7 +259,8 @@ def test_without_the_right_to_write_it_is_refused_at_open(what):
 
 
 @pytest.mark.skipif(os.name != "posix" or os.geteuid() != 0, reason="only root can be two users")
-def test_a_lock_file_of_another_user_is_named():
+@pytest.mark.parametrize(("owner", "mode"), [(0, 0o600), (65533, 0o666)], ids=["unwritable", "of a stranger"])
+def test_a_lock_file_of_another_user_is_named(owner, mode):
     """S7.9: in a folder like /tmp, where each user may delete only what is his, the way out is told."""
     with tempfile.TemporaryDirectory() as outside:
         folder = Path(outside)
@@ -267,7 +268,8 @@ def test_a_lock_file_of_another_user_is_named():
         folder.chmod(0o1777)
         run_python(_OPEN, path, 0)
         path.chmod(0o666)
-        (folder / "queue.db.lock").touch(0o600)
+        (folder / "queue.db.lock").chmod(mode)
+        os.chown(folder / "queue.db.lock", owner, -1)
 
         said = run_python(_OPEN, path, 65534)
 
@@ -277,7 +279,6 @@ def test_a_lock_file_of_another_user_is_named():
 
 _OPEN = """
     import asyncio, os, sys
-    import filelock  # now, because the other user may not read the environment
     from durable_queue_sqlite import SqliteQueueStorage
 
     os.setuid(int(sys.argv[2]))
