@@ -170,10 +170,12 @@ class Backup:
             raise StorageError(f"{self._target}: the file already exists; replace=True replaces it")
         for suffix in ("-wal", "-journal"):
             # SQLite would apply it to the copy and damage that.
-            if Path(self._target + suffix).exists():
+            if (log := Path(self._target + suffix)).exists():
                 raise StorageError(
-                    f"{self._target}: {self._target}{suffix} belongs to a database that is open, or was when its "
-                    "program was killed; choose another name, or open and close that database first"
+                    f"{self._target}: {log} belongs to a database that is open, or was when its "
+                    "program was killed; choose another name, or open and close that database first; if "
+                    f"{log.name} is then still there and empty, as with Apple's SQLite, and no program has the "
+                    "database open, delete that file"
                 )
 
 

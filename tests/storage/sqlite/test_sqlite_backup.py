@@ -78,6 +78,19 @@ async def test_a_database_in_use_is_not_replaced(storage, tmp_path):
     assert ids(await storage.get_all()) == ["a"]
 
 
+async def test_the_refusal_names_the_way_out_of_an_empty_log(storage, tmp_path):
+    """S2.1: Apple's SQLite leaves one when it closes a database."""
+    copy, log = tmp_path / "copy.db", tmp_path / "copy.db-wal"
+    await storage.backup(copy)
+    log.touch()
+
+    with pytest.raises(StorageError, match=r"copy\.db-wal is then still there and empty.*delete that file"):
+        await storage.backup(copy, replace=True)
+
+    log.unlink()
+    await storage.backup(copy, replace=True)
+
+
 async def test_nothing_is_left_of_a_copy_that_failed_or_was_cancelled(storage, tmp_path, monkeypatch):
     """S2.1, S2.7: a call that was cancelled has ended when it raises."""
     begun, write = threading.Event(), Backup._write
