@@ -18,6 +18,9 @@ _FORMAT = "{l_bar}{bar}| {n_fmt}/{total_fmt} [{elapsed}<{remaining}{postfix}]"
 
 _USUAL_SIZE = os.terminal_size((80, 24))
 
+_LINE_ENDS = ("\n", "\x1b[A", "\x1b[2K", "\r\x1b[K")
+"""What leaves the cursor on a free line. A task's tqdm draws below our bar and moves up again. Other bars erase."""
+
 _lock = RLock()
 """Held while anything is written to the screen. It is reentrant, because a signal handler may print."""
 
@@ -57,7 +60,7 @@ class Bar:
         self._title = title
         self._stream = sys.stderr
         self._meter: Any = None
-        self._is_drawn = self._is_inside_line = self._is_broken = False
+        self._is_drawn = self._is_inside_line = self._is_rewound = self._is_broken = False
 
     def show(self, counts: Mapping[TaskStatus, int], hits: int) -> None:
         """Draw the bar for the counts of a run, and for its number of hits in the cache."""
@@ -70,14 +73,20 @@ class Bar:
         }
         postfix = ", ".join(f"{count} {word}" for word, count in extras.items() if count)
         with self._drawing():
-            if self._is_inside_line or self._is_broken:
+            if self._is_rewound and (self._meter is None or done != self._meter.n):
+                # Text that ends with a carriage return is meant to be overwritten. It stays until we have news.
+                self._is_inside_line = False
+            if self._is_broken or (self._is_inside_line and self._meter is None):
                 return
             if self._meter is None:
                 self._meter = self._new_meter(done, total)
-            meter, self._is_drawn = self._meter, True
+            meter, self._is_drawn = self._meter, not self._is_inside_line
             meter.total, meter.ncols = total, self._width()
             meter.set_postfix_str(postfix, refresh=False)
-            if done > meter.n:
+            if self._is_inside_line:
+                # The line may never end, and then `_close` draws this count.
+                meter.n = done
+            elif done > meter.n:
                 meter.update(done - meter.n)
             else:
                 meter.n = done
@@ -123,7 +132,8 @@ class Bar:
                     self._meter.clear()
                     self._stream.flush()
             if text:
-                self._is_inside_line = not text.endswith("\n")
+                self._is_inside_line = not text.endswith(_LINE_ENDS)
+                self._is_rewound = text.endswith("\r")
             return stream.write(text)
 
     def _close(self) -> None:
