@@ -71,6 +71,7 @@ from durable_queue._engine.attempts.errors import (
     original_of,
     outcome_without_failure,
     own_kind,
+    with_whole_steps,
 )
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import LocalBackend, Services
@@ -89,6 +90,7 @@ from durable_queue.clock import TimerHandle
 from durable_queue.errors import (
     HandOffError,
     QueueStateError,
+    TaskCancelledError,
     TaskStateError,
     TaskTimeoutError,
     UnknownTaskTypeError,
@@ -632,6 +634,8 @@ class Attempt:
             return other
         if self._fails_by_stop(error):
             failure = cut_off_failure(self.task, at=self._services.clock.now())
+            if self._has_ended_between_steps(error):
+                failure = with_whole_steps(failure)
             return Failed(failure=failure, duration=self._elapsed())
         if self._stopped_by in (Stopped.GRACE, Stopped.HOLD):
             return Requeued()
@@ -652,6 +656,13 @@ class Attempt:
         # A cancellation strikes anywhere, even if the function has read the request on its way out.
         has_given_up = backend.has_read_request and not isinstance(error, asyncio.CancelledError)
         return runs_once and backend.has_begun and not has_given_up
+
+    def _has_ended_between_steps(self, error: BaseException) -> bool:
+        """Whether a stop has ended a thread, and each step that the thread had begun is stored."""
+        steps = self._backend.steps
+        # A coroutine may have been cancelled in the middle of an effect that is no step.
+        is_orderly = self._cancellation is None and isinstance(error, TaskCancelledError)
+        return is_orderly and steps is not None and not steps.unfinished
 
     def _is_from_handler(self, error: BaseException) -> bool:
         # A step's result that cannot be encoded is the queue's error, like a handler's result that cannot.

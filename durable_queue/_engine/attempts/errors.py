@@ -23,7 +23,7 @@ from durable_queue.errors import (
     UnknownTaskTypeError,
 )
 from durable_queue.outcomes import Completed, Failed, GateClosed, Outcome, Parked
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import StoredTask, TaskFailure
 
 
 def handler_outcome(
@@ -135,4 +135,14 @@ def outcome_without_failure(task: StoredTask, error: BaseException) -> Completed
         return None
     return Completed(
         result_text=None if leaf.result_text is None else JsonText(leaf.result_text), skipped=True
+    )
+
+
+def with_whole_steps(failure: TaskFailure) -> TaskFailure:
+    """Add the ways out to the failure of a function that a stop has ended between two steps."""
+    return attrs.evolve(
+        failure,
+        error=f"{failure.error}; no step was cut off, so a retry goes on with the next step, and repeats the code "
+        "outside the steps; to have such a task requeued, catch TaskCancelledError around its steps and call "
+        "context.raise_if_cancelled()",
     )

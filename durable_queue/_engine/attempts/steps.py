@@ -45,6 +45,7 @@ class Steps:
         running: those whose functions are being called.
         threads: how many of these run in a thread.
         is_cut_short: whether `stop` has cancelled one.
+        unfinished: the names of those whose functions were called, and whose results are not stored.
         unstorable: why a result could not be stored, which fails the task whatever the handler does.
     """
 
@@ -57,6 +58,7 @@ class Steps:
         on_exit: Callable[[SystemExit], None],
     ) -> None:
         self.running: set[RunningStep] = set()
+        self.unfinished: set[str] = set()
         self.threads = 0
         self.unstorable: PayloadError | None = None
         self.is_cut_short = self._is_aborted = False
@@ -110,6 +112,7 @@ class Steps:
 
     async def _call(self, name: str, call: Callable[[], Any], threads: Threads) -> JsonText:
         running = RunningStep(self._task, name)
+        self.unfinished.add(name)
         if not is_coroutine_function(call):
             # A thread cannot be cancelled, so its result is stored even if its caller is.
             job = self._track(asyncio.Task(self._call_plain(running, call, threads)), name)
@@ -137,6 +140,7 @@ class Steps:
             raise asyncio.CancelledError
         # The application may have rolled its transaction back.
         if running.is_marked and (marked := await self._store.read(self._task, running.name)):
+            self.unfinished.discard(running.name)
             return marked
         if value is None and running.has_seen_request:
             # As for a plain handler (S5.10): it has given up, and must not count as done.
@@ -158,6 +162,7 @@ class Steps:
             raise TaskCancelledError(
                 f"cancellation was requested, and the storage refuses the step {step.name!r}"
             )
+        self.unfinished.discard(step.name)
 
     def save_refused(self) -> None:
         """Try the refused results once more, now that the storage has taken the attempt's outcome (S20.2)."""

@@ -4,13 +4,15 @@
 """
 
 import asyncio
+import threading
 from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from durable_queue import TaskContext, task
+from durable_queue import TaskCancelledError, TaskContext, task
 from durable_queue.testing import MemoryEffects
 from tests.engine.common import GRACE, HOUR, assert_task, begin_stop, memory_only, settle, started, tries
+from tests.helpers.waiting import eventually
 
 
 async def begin(queue, function, **options):
@@ -82,6 +84,67 @@ async def test_a_thread_whose_step_is_cancelled_fails(queue, clock):
     await stop(queue, clock)
 
     assert_task(await queue.get_task(task_id), "failed", error_type="TaskInterruptedError")
+    assert "no step" not in (await queue.get_task(task_id)).last_failure.error
+
+
+@memory_only
+@pytest.mark.parametrize("stop_comes", ["in a step", "between steps"])
+@pytest.mark.parametrize("way_out", ["retry", "raise_if_cancelled"])
+async def test_a_thread_that_ends_between_steps_has_two_ways_out(queue, clock, stop_comes, way_out):
+    """S7.11: with either, each page is printed once."""
+    printed, is_waiting, may_go_on = [], threading.Event(), threading.Event()
+
+    def wait(place):
+        if place == stop_comes:
+            is_waiting.set()
+            may_go_on.wait()
+
+    def print_page(page):
+        wait("in a step")
+        printed.append(page)
+
+    def print_all() -> None:
+        context = TaskContext.current()
+        try:
+            for page in "abc":
+                context.call(context.step(page, print_page, page))
+                wait("between steps")
+        except TaskCancelledError:
+            if way_out == "raise_if_cancelled":
+                context.raise_if_cancelled()
+            raise
+
+    task_id = await begin(queue, print_all)
+    await eventually(is_waiting.is_set)
+    stopping = await begin_stop(queue, GRACE)
+    clock.advance(GRACE)
+    await settle()
+    may_go_on.set()
+    await stopping
+
+    assert printed == ["a"]
+    if way_out == "retry":
+        error = (await queue.get_task(task_id)).last_failure.error
+        assert all(words in error for words in ("no step was cut off", "retry", "raise_if_cancelled"))
+        await queue.retry(task_id)
+    await queue.start()
+    assert_task(await queue.wait(task_id), "completed")
+    assert printed == ["a", "b", "c"]
+
+
+@memory_only
+async def test_a_coroutine_that_is_cancelled_after_a_step_gets_no_advice(queue, clock):
+    """S7.11: it may have been in the middle of an effect."""
+
+    async def charge() -> None:
+        await TaskContext.current().step("prepare", asyncio.sleep, 0)
+        await swallow()
+
+    task_id = await begin(queue, charge)
+
+    await stop(queue, clock)
+
+    assert (await queue.get_task(task_id)).last_failure.error.endswith("its queue was stopped")
 
 
 async def test_the_policy_decides_on_a_retry_as_after_a_crash(queue, clock):
