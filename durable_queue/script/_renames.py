@@ -23,7 +23,7 @@ def warn_of_renames(queue: BlockingQueue, registry: Registry) -> None:
     is_same_script = queue.get_tasks(limit=1)[0].type in registry.types
     for function in new:
         parameters = function.signature.parameters.keys() if function.signature else set()
-        similar = [name for name, task in gone.items() if parameters & task.payload.keys()]
+        similar = [name for name, task in gone.items() if task.payload and task.payload.keys() <= parameters]
         if similar or is_same_script:
             function.notices.warn(Notice("renamed", f"{_IS_NEW} {if_renamed(similar or list(gone))}"))
 

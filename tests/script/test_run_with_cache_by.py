@@ -107,6 +107,13 @@ def test_other_edits_get_no_such_warning(edited, second, call):
     assert edited(second, call).warnings == []
 
 
+def test_one_common_parameter_does_not_make_another_script_a_rename(edited):
+    """S30.2."""
+    edited(script(["ada"], more=", url: str").replace("bind(one)", "bind(one, one)"))
+
+    assert edited(renamed(script(["ada"])).replace("def f", "def g"), "g.bind()").warnings == []
+
+
 @pytest.mark.parametrize("call", ["f.bind()", "f.bind(1)"])
 def test_the_refusal_after_a_rename_names_the_way_out(edited, call):
     """S30.5, S30.6."""
