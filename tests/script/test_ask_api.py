@@ -198,7 +198,8 @@ def test_a_refusal_is_remembered_and_any_other_failure_is_not(desk):
         r"The run has gone on without 1 task:\n"
         r"  1 call of ask with HTTPStatusError:\n"
         r"    ask\(\.\.\.\), task \w{8}\n"
-        r"To see the arguments and the traceback.*\n",
+        r"To see the arguments and the traceback.*\n"
+        r"An edit of ask repeats all its completed calls.*\n",
         said,
     )
     assert desk.api.texts() == [refused, busy, busy, dropped, dropped, unexpected, plain]
