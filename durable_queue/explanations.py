@@ -8,6 +8,7 @@ from enum import Enum
 
 import attrs
 
+from durable_queue._compat.records import state_of, unpickle
 from durable_queue.tasks import TaskFailure, TaskStatus
 
 __all__ = ["Explanation", "ExplanationReason", "GroupExplanation", "ReasonKind"]
@@ -94,6 +95,9 @@ class ExplanationReason:
     is_for_standby: bool = False
     is_overdue: bool = False
 
+    __getstate__ = state_of
+    __setstate__ = unpickle
+
 
 @attrs.frozen(kw_only=True)
 class Explanation:
@@ -130,6 +134,8 @@ class Explanation:
         cancelled_with_owner: whether it was cancelled, or asked to stop, only in that way.
         outlasts_tree: whether it is blocked, and keeps its deduplication key only until its tree has ended.
         dropped_start: the planned start of a task that the calls in `retries` make due at once; None without one.
+        outdated_by: the id of a newer call with `replace=True`, if this task or its cause has ended and is outdated by
+            that call; otherwise None. No retry is advised then.
     """
 
     # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
@@ -160,6 +166,10 @@ class Explanation:
     outlasts_tree: bool = False
     storage_fault: str | None = None
     dropped_start: datetime | None = None
+    outdated_by: str | None = None
+
+    __getstate__ = state_of
+    __setstate__ = unpickle
 
     def __str__(self) -> str:
         return self.sentence

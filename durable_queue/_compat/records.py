@@ -57,7 +57,14 @@ def guess_has_turn_time(task: Any, user: Any) -> bool:
     return task.call_form is None and at is not None and at == user.next_attempt_at
 
 
+def state_of(record: Any) -> dict[str, Any]:
+    """Return what a pickle of a record holds. attrs adds no ``__getstate__`` to a class that uses `unpickle`."""
+    return attrs.asdict(record, recurse=False)
+
+
 def unpickle(record: Any, state: dict[str, Any]) -> None:
     """Fill a record from a pickle; fields that were added since take their defaults."""
     for field in attrs.fields(type(record)):
-        object.__setattr__(record, field.name, state.get(field.name, field.default))
+        value = state.get(field.name, field.default)
+        is_made = field.name not in state and hasattr(value, "factory")
+        object.__setattr__(record, field.name, value.factory() if is_made else value)

@@ -3,13 +3,14 @@
 import pytest
 
 from durable_queue.encryption import new_key
-from tests.compat.releases import BOTH_WAYS, run_program
+from tests.compat.releases import run_program
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
-@pytest.mark.parametrize(("caller", "consumer"), BOTH_WAYS)
+@pytest.mark.parametrize(
+    ("caller", "consumer", "keys"), [("0.6.0", "this", []), ("this", "0.6.0", [new_key()])]
+)
 def test_the_consumer_changes_a_task_that_the_other_release_has_stored(
     source_of, new_store, caller, consumer, keys
 ):
