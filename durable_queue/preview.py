@@ -104,10 +104,18 @@ async def reschedule_in(preview: Preview, task_id: str, delay: timedelta | None,
 
 
 async def retry_keeping_time(
-    preview: Preview, task_id: str, *, dependents: bool, causes: bool, fresh: bool
+    preview: Preview,
+    task_id: str,
+    *,
+    dependents: bool,
+    causes: bool,
+    fresh: bool,
+    without: Collection[str] = (),
 ) -> None:
     """Try out a retry after which a cancelled task keeps its earliest start. This is for the library's own modules."""
     tx = preview._tx  # noqa: SLF001 - the same module
     await preview._try(  # noqa: SLF001 - as above
-        reopen(tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh)
+        reopen(
+            tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh, without=without
+        )
     )

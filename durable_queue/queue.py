@@ -538,7 +538,7 @@ class DurableQueue:
                 * ``replace=None``: with True, the latest call with this `deduplication_key` wins. If the task that has
                   the key has not started, it takes the arguments and options of this call, and keeps its id, group and
                   hold. If it has started, this call is stored behind it. By default the call is dropped, and the log
-                  warns if it differs from the stored one. False drops it without a warning.
+                  warns if the stored call differs or is due over a minute later. False drops it without a warning.
                 * ``max_delay=None``: with `replace`, each call begins the `delay` again. Whatever `delay` or `run_at`
                   the calls have, the task is due at the latest this long after it was first stored.
 
@@ -551,8 +551,8 @@ class DurableQueue:
             NotImplementedError: the task uses `Call.output_or` or has metadata, and the storage lacks that
                 `Capability`. `replace` needs `Capability.STEPS`.
             TaskNotFoundError: a dependency is not stored.
-            TaskStateError: with `replace`, another function has the key, or the task that would be replaced takes
-                outputs or has `depends_on`.
+            TaskStateError: with `replace`, another function has the key and is not being cancelled. Or the task that
+                would be replaced takes outputs or has `depends_on`.
             QueueInUseError: with `replace`, another queue consumes the storage, and has not taken the request.
             TaskAlreadyExistsError: the queue's `id_generator` returned an id that is taken.
             EncryptionError: the storage is encrypted with other keys than this queue has.
@@ -1050,7 +1050,8 @@ class DurableQueue:
         parent that has returned its children is not called again. A task that is postponed or is waiting for its next
         attempt stops waiting.
 
-        The task loses the deadline that `expires_in` or `expires_at` has set.
+        The task loses the deadline that `expires_in` or `expires_at` has set. The log warns if the task is outdated by
+        a newer call with `replace=True`.
 
         A task that has never started keeps its `delay` or `run_at`. There is one exception: the task with this id
         starts at once if it was cancelled by its id or by its group, unless a dependency had cancelled it before.
@@ -1093,7 +1094,8 @@ class DurableQueue:
 
         The call first waits for running tasks of the group that were asked to stop. Then it retries the tasks together,
         with the dependents outside the group that ended because of them. It skips a task if an active task has its key,
-        or if one of its dependencies did not complete. A task that has never started keeps its `delay` or `run_at`.
+        if one of its dependencies did not complete, or if it is outdated by a newer call with `replace=True`. A task
+        that has never started keeps its `delay` or `run_at`.
 
         Args:
             group: the name of the group.
@@ -1132,7 +1134,8 @@ class DurableQueue:
 
         Returns:
             How many tasks were retried. With `reason`, the result also says which tasks were skipped and why. A task is
-            skipped if an active task has its key, or if a dependency did not complete.
+            skipped if an active task has its key, if a dependency did not complete, or if it is outdated by a newer
+            call with `replace=True`.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.

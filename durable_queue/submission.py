@@ -21,6 +21,7 @@ from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.writer import MAX_REPEATED_CONFLICTS
+from durable_queue._engine.methods.dropped_calls import warn_if_cancelled
 from durable_queue._engine.methods.enqueue import (
     FIRST,
     chained_nodes,
@@ -125,6 +126,7 @@ class Submission(Generic[T]):
         with drafter.enqueueing(nodes) as call:
             self._drafts = list(Drafting(drafter, nodes, self._now, call.metadata))
         self._created_at = drafter.created_at(self._now)
+        self._registry = drafter.registry
         self._ids_may_repeat = drafter.id_generator is not None
         self._answer = answer
 
@@ -213,6 +215,7 @@ class Submission(Generic[T]):
             ids_may_repeat=self._ids_may_repeat,
             access=Access.INSERT_ONLY,
         )
+        await warn_if_cancelled(self._registry, tx, ids.values())
         for draft in self._drafts:
             holder = ids.get(draft.name) if draft.record.deduplication_key else None
             if holder and not draft.deduplicate_running and holder not in tx.new:

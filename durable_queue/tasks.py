@@ -345,6 +345,7 @@ class StoredTask:
         held_spawns: the tasks that it has spawned while it was held. They are released with it. After a fresh retry,
             a parent also has the held spawns of its old children.
         runs_once: whether its function had `rerun_interrupted=False` when it was enqueued.
+        is_replacing: whether its arguments come from a call with `replace=True`.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -405,6 +406,7 @@ class StoredTask:
     held_with_owner: bool = attrs.field(default=False, eq=False)
     held_spawns: frozenset[str] = attrs.field(default=frozenset(), eq=False)
     runs_once: bool = attrs.field(default=False, eq=False)
+    is_replacing: bool = attrs.field(default=False, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -752,6 +754,7 @@ _OPTIONAL = (
     _Field("held_with_owner", "heldWithOwner", False, Reader.boolean),
     _Field("held_spawns", "heldSpawns", frozenset(), _read_ids, sorted),
     _Field("runs_once", "runsOnce", False, Reader.boolean),
+    _Field("is_replacing", "isReplacing", False, Reader.boolean),
 )
 _optional_values = attrgetter(*(field.name for field in _OPTIONAL))
 

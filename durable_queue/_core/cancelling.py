@@ -22,14 +22,14 @@ async def cancel(tx: Transaction, task_id: str) -> tuple[bool, list[str]]:
         TaskNotFoundError: the id is not stored.
     """
     task = await tx.require(task_id)
-    if task.last_failure is not None and await _is_cancelled_by_failure(tx, task):
+    if task.last_failure is not None and await is_cancelled_by_failure(tx, task):
         # Otherwise a retry of the failed task with its dependents would run this one after all (S6.11).
         failure = confirmed_failure(task.last_failure)
         task = tx.put(changed(task, last_failure=failure, cancelled_with_parent=False))
     return task.status not in (TaskStatus.COMPLETED, TaskStatus.FAILED), await cancel_trees(tx, [task])
 
 
-async def _is_cancelled_by_failure(tx: Transaction, task: StoredTask) -> bool:
+async def is_cancelled_by_failure(tx: Transaction, task: StoredTask) -> bool:
     """Whether a cascade has cancelled a task, and began with a failure and not with a cancellation."""
     failure = task.last_failure
     if task.status is not TaskStatus.CANCELLED or failure is None or kind_of(failure) != "dependency":

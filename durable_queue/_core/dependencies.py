@@ -369,7 +369,12 @@ async def _cancel_each(tx: Transaction, tasks: Sequence[StoredTask], with_owner:
 
 
 async def _note_stopping(tx: Transaction, cancelled: Sequence[StoredTask]) -> None:
-    """Tell the consumer which handlers still work for the keys that these tasks have given up (S2.15)."""
+    """Make the next work of the keys that these tasks have given up wait for the handlers that still run (S2.15)."""
     for task in cancelled:
-        if task.deduplication_key is not None:
-            tx.stopping += [(task.deduplication_key, id_) for id_ in await stopping_below(tx, task)]
+        if task.deduplication_key is not None and (ids := await stopping_below(tx, task)):
+            tx.stopping += [(task.deduplication_key, id_) for id_ in ids]
+            # The children of a retried parent have waited for this task, and the consumer does not find them by a key.
+            for child in await tx.dependents_of([task.id], without=()):
+                is_child_behind = child.is_owned and child.parent_id and task.id in child.behind
+                if is_child_behind and transitions.can_be_deferred(child, ids):
+                    tx.put(transitions.defer(child, ids, tx.now))

@@ -103,11 +103,9 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     task = await tx.require(task_id)
     explained = await _explain(tx, task, situation)
     steps = await tx.step_names(task)
-    retries, fresh_retry = await repair_of(tx, task)
-    dropped_start = await dropped_start_of(tx, retries)
-    explained = attrs.evolve(
-        explained, steps=tuple(steps), retries=retries, fresh_retry=fresh_retry, dropped_start=dropped_start
-    )
+    repair = await repair_of(tx, task)
+    dropped_start = await dropped_start_of(tx, repair.retries)
+    explained = attrs.evolve(explained, steps=tuple(steps), dropped_start=dropped_start, **repair._asdict())
     return attrs.evolve(explained, sentence=render(explained))
 
 

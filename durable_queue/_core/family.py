@@ -11,15 +11,12 @@ from typing import NamedTuple, Protocol
 
 from durable_queue._core.holding import is_released_with_owner
 from durable_queue._core.outputs import Records
-from durable_queue._core.trees import walk
+from durable_queue._core.trees import MAX_ANCESTORS, walk
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 MAX_CHILDREN = 10_000
 """Up to how many children are counted by status."""
-
-MAX_ANCESTORS = 100
-"""How many owners of owners are followed."""
 
 QUERY_COST = 20
 """A read counts as at least so many records, so that a long chain is bounded as a wide fan is."""

@@ -8,6 +8,7 @@ from enum import Enum
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import can_be_deferred
 from durable_queue._core.trees import is_stopping, walk
 from durable_queue.storage._ordering import is_expired
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -152,9 +153,9 @@ class Successors:
         for key, known in list(self._stopping.items()):
             ids = sorted(task.id for task in (await tx.get_many(known)).values() if is_stopping(task))
             for holder in await tx.key_holders(key) if ids else ():
-                if _can_be_deferred(holder, ids):
+                if can_be_deferred(holder, ids):
                     for task in [holder, *[one async for one in walk(tx, [holder])]]:
-                        if _can_be_deferred(task, ids):
+                        if can_be_deferred(task, ids):
                             tx.put(transitions.defer(task, ids, tx.now))
         return len(tx.journal) > mark
 
@@ -164,12 +165,6 @@ async def succeed(tx: Transaction, task: StoredTask, holder: StoredTask) -> None
     before = walk(tx, [holder], lambda one: not one.status.is_terminal, lambda one: one.depends_on)
     needed = {one.id async for one in before}
     for one in [one async for one in walk(tx, [task]) if one.id not in needed]:
-        if _can_be_deferred(one, [holder.id]):
+        if can_be_deferred(one, [holder.id]):
             tx.put(transitions.defer(one, [holder.id], tx.now))
     tx.put(transitions.defer(task, [holder.id], tx.now))
-
-
-def _can_be_deferred(task: StoredTask, ids: Iterable[str]) -> bool:
-    """Whether a task has yet to start, and does not wait for all of some others."""
-    is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
-    return is_unstarted and not set(task.depends_on).issuperset(ids)

@@ -59,6 +59,16 @@ async def delete(tx: Transaction, task_id: str) -> None:
     tx.remove(task_id)
 
 
+def refusal_without_consumer(task: StoredTask) -> TaskStateError | None:
+    """Return the answer to a retry or a new time for a task that is stored as running while no queue runs; or None."""
+    if task.status is not TaskStatus.RUNNING or task.hand_off_reference is not None:
+        return None
+    return TaskStateError(
+        f"task {task.id!r} was interrupted, because its program has ended; start a queue, which recovers the task and "
+        "by default runs it again"
+    )
+
+
 async def kept_for_groups(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, str]:
     """Return, for each task with a key whose group is still at work, the id of an active member.
 

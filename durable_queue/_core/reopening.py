@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Collection, Container, Iterable, Mapping, Sequence
-from datetime import datetime
 
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import (
@@ -20,25 +19,20 @@ from durable_queue._core.dependencies import (
     settle,
     state_for,
 )
-from durable_queue._core.failures import is_confirmed, is_dependency_failure, reason_of, status_of
+from durable_queue._core.failures import is_confirmed, is_dependency_failure
 from durable_queue._core.keys import find_holder, succeed
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outputs import complete_parent, needed_outputs
+from durable_queue._core.overlap import keep_trees_apart
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import is_stopping, stopping_below, waits_for_turn, walk
-from durable_queue.errors import CorruptRecordError, TaskStateError
-from durable_queue.letters import DeadReason, ReplayResult
+from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
 from durable_queue.storage._ordering import dependencies_first, order_key
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, kind_of
 
-REPLAY_BATCH = 100
-
 _AGAIN = "; to do its work again, enqueue a new task, with another key if it has one"
-
-MAX_REFUSALS = 100
-"""How many refusals a `ReplayResult` lists, to bound its size."""
 
 
 async def retry(
@@ -82,12 +76,13 @@ async def reopen(
     dependents: bool,
     causes: bool = False,
     fresh: bool = False,
+    without: Container[str] = (),
 ) -> str:
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
 
     With `causes`, the dependencies that block the task are reopened too, at any depth, and so are their dependents
     (S6.8). A parent is always reopened with its causes. With `fresh`, a parent first loses its children. The inputs
-    of a task are always reopened with the task (S23.6).
+    of a task are always reopened with the task (S23.6). The tasks in `without` stay as they are.
 
     Raises:
         TaskNotFoundError: the id is not stored.
@@ -103,16 +98,17 @@ async def reopen(
             f"task {task_id!r} is {task.status.value}; only failed or cancelled tasks can be retried, and those that "
             "are scheduled for a retry" + _instead_of_retry(task)
         )
-    is_parent = task.children is not None
+    is_parent, start = task.children is not None, len(tx.journal)
     if fresh and task.children is not None:
         task = await _drop_children(tx, task)
     if causes or is_parent or _is_blocked_by_inputs(task, await _states_of(tx, task)):
-        needed = await _with_causes(tx, [changed(task, retry_policy=retry_policy or task.retry_policy)])
+        needed = await with_causes(tx, [changed(task, retry_policy=retry_policy or task.retry_policy)])
+        needed = leaving_out(needed, without)
         ids = [id_ for id_ in needed if causes or is_parent or dependents or id_ != task_id]
-        cascaded = await _cascaded_from(tx, ids, without=needed)
+        cascaded = leaving_out(await cascaded_from(tx, ids, without=needed), without)
         mark = len(tx.journal)
         try:
-            reopened = await _reopen_unblocked(tx, needed | cascaded, is_strict=True, one_tree=needed)
+            reopened = await reopen_unblocked(tx, needed | cascaded, is_strict=True, one_tree=needed)
             if not causes:
                 await _check_keys_free(tx, [one for one in cascaded.values() if one.id not in reopened])
         except TaskStateError:
@@ -121,9 +117,10 @@ async def reopen(
             # Another user of a shared cause cannot have its key, which is no reason to refuse this tree.
             tx.undo(mark)
             own = {one.id: one async for one in walk(tx, [task]) if one.id in cascaded}
-            reopened = await _reopen_unblocked(tx, needed | own, is_strict=True, one_tree=needed | own)
+            reopened = await reopen_unblocked(tx, needed | own, is_strict=True, one_tree=needed | own)
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
         if task_id in reopened:
+            await keep_trees_apart(tx, start)
             return task_id
     states = await _states_of(tx, task)
     if verdict := _obstacle(task, states):
@@ -139,9 +136,15 @@ async def reopen(
         )
     await _reopen_one(tx, task, states, retry_policy)
     if dependents:
-        cascaded = await _cascaded_from(tx, [task_id], without=[task_id])
-        await _reopen_unblocked(tx, cascaded, is_strict=True)
+        cascaded = await cascaded_from(tx, [task_id], without=[task_id])
+        await reopen_unblocked(tx, leaving_out(cascaded, without), is_strict=True)
+        await keep_trees_apart(tx, start)
     return task_id
+
+
+def leaving_out(tasks: Mapping[str, StoredTask], ids: Container[str]) -> dict[str, StoredTask]:
+    """Return some tasks by id, except those with these ids."""
+    return {id_: task for id_, task in tasks.items() if id_ not in ids}
 
 
 def _instead_of_retry(task: StoredTask) -> str:
@@ -212,16 +215,16 @@ async def _drop_children(tx: Transaction, parent: StoredTask) -> StoredTask:
         if dropped is not one:
             tx.put(dropped)
     # The handler will ask for the same keys, and would fail at once.
-    await _reopen_unblocked(tx, await _with_causes(tx, keyed))
+    await reopen_unblocked(tx, await with_causes(tx, keyed))
     return record
 
 
 async def _failed_keyed_children(tx: Transaction, parent: StoredTask) -> list[StoredTask]:
-    found = await _with_causes(tx, [parent], is_strict=False)
+    found = await with_causes(tx, [parent], is_strict=False)
     return [task for task in found.values() if task.key is not None and task is not parent]
 
 
-async def _with_causes(
+async def with_causes(
     tx: Transaction, tasks: Sequence[StoredTask], *, is_strict: bool = True, only_resumable: bool = False
 ) -> dict[str, StoredTask]:
     """Return, in order, some tasks and the dependencies at any depth that must be reopened before them.
@@ -256,41 +259,6 @@ async def _with_causes(
     return {one.id: one for one in sorted(found.values(), key=order_key)}
 
 
-async def replay_batch(
-    tx: Transaction, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
-) -> tuple[ReplayResult, StoredTask | None]:
-    """Reopen the next dead letters of a reason (S16.10); return the new totals and where the batch ended, or None."""
-    replayed, refused, refusals = so_far.replayed, so_far.refused, dict(so_far.refusals)
-    page = await tx.page(status_of(reason), REPLAY_BATCH, after)
-    for task in page.tasks:
-        # An earlier one of the page may have reopened it as its dependent.
-        if reason_of(tx.records.get(task.id) or task) is reason:
-            mark = len(tx.journal)
-            try:
-                await reopen(tx, task.id, retry_policy=None, dependents=dependents)
-            except (TaskStateError, CorruptRecordError) as error:
-                tx.undo(mark)
-                refused += 1
-                if len(refusals) < MAX_REFUSALS:
-                    refusals[task.id] = str(error)
-            else:
-                replayed += 1
-                for earlier in await _passed_letters(tx, mark, task, reason) if refused else ():
-                    if refusals.pop(earlier, None) or refused > len(refusals):
-                        refused -= 1
-    return ReplayResult(replayed=replayed, refused=refused, refusals=refusals), page.last
-
-
-async def _passed_letters(tx: Transaction, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:
-    """Return the ids of the dead letters that a replay had passed, and has reopened since a mark of the journal.
-
-    A dependent can come before its dependency in the order: in one graph, or after the clock was set back.
-    """
-    ids = [id_ for id_, task, _, _ in tx.journal[mark:] if task and order_key(task) < order_key(current)]
-    stored = await tx.storage.get_many(ids) if ids else {}
-    return [task.id for task in stored.values() if reason_of(task) is reason]
-
-
 async def retries_for(tx: Transaction, task: StoredTask, most: int) -> list[str]:
     """Return the ids to retry, in order, to reopen a task; ids of other tasks need `dependents=True`.
 
@@ -322,51 +290,19 @@ async def _first_to_retry(tx: Transaction, task: StoredTask | None) -> StoredTas
     return task
 
 
-async def reopen_group(
-    tx: Transaction, group: str, *, newer_than: datetime | None, retry_policy: RetryPolicy | None
-) -> tuple[int, list[str]]:
-    """Reopen the failed and cancelled members of a group, and the dependents that ended because of them (S6.6).
-
-    A member that something blocks, or whose key another task holds, stays as it is.
-
-    Args:
-        tx: takes the changes.
-        group: the name of the group.
-        newer_than: leaves out members that ended before this time.
-        retry_policy: a new policy for the members; their own by default.
-
-    Returns:
-        How many members were reopened, and the running ones that were asked to stop. If any, nothing is changed.
-    """
-    members = await tx.group(group)
-    if ending := [task.id for task in members if is_stopping(task)]:
-        return 0, ending
-    chosen = {
-        task.id: changed(task, retry_policy=retry_policy or task.retry_policy)
-        for task in members
-        if task.status in REOPENABLE and (newer_than is None or task.updated_at >= newer_than)
-    }
-    parents = [task for task in chosen.values() if task.children is not None]
-    needed = await _with_causes(tx, parents, is_strict=False)
-    needed = chosen | {id_: task for id_, task in needed.items() if id_ not in chosen}
-    without = [*needed, *(task.id for task in members)]
-    cascaded = await _cascaded_from(tx, needed, without=without, with_confirmed=True)
-    return len(chosen.keys() & await _reopen_unblocked(tx, needed | cascaded)), []
-
-
 async def reopen_together(tx: Transaction, ids: Collection[str]) -> None:
     """Reopen some failed and cancelled tasks of one tree, except those that another failure blocks.
 
     A ready task that would have taken the default in place of one of them waits for its output.
     """
     tasks = {id_: task for id_, task in (await tx.get_many(ids)).items() if task.status in REOPENABLE}
-    reopened = await _reopen_unblocked(tx, tasks, one_tree=tasks)
+    reopened = await reopen_unblocked(tx, tasks, one_tree=tasks)
     for reader in await tx.dependents_of(reopened, without=reopened) if reopened else ():
         if reader.status is TaskStatus.PENDING:
             tx.put(transitions.defer(reader, (), tx.now))
 
 
-async def _cascaded_from(
+async def cascaded_from(
     tx: Transaction, ids: Iterable[str], *, without: Iterable[str], with_confirmed: bool = False
 ) -> dict[str, StoredTask]:
     """Return the dependents of these tasks, at any depth, that ended by a dependency failure.
@@ -390,7 +326,7 @@ async def _cascaded_from(
     return cascaded
 
 
-async def _reopen_unblocked(
+async def reopen_unblocked(
     tx: Transaction,
     tasks: Mapping[str, StoredTask],
     *,
@@ -512,10 +448,10 @@ async def resume(tx: Transaction, ids: Collection[str], *, is_for_new_task: bool
     for task in filter(is_stopping, tasks):
         tx.put(transitions.withdraw_cancel(task, tx.now))
     cancelled = [task for task in tasks if task.status is TaskStatus.CANCELLED]
-    found = await _with_causes(tx, cancelled, is_strict=False, only_resumable=is_for_new_task)
+    found = await with_causes(tx, cancelled, is_strict=False, only_resumable=is_for_new_task)
     if is_for_new_task:
         found |= {id_: changed(one, next_attempt_at=None) for id_, one in found.items() if one.has_turn_time}
-    return await _reopen_unblocked(
+    return await reopen_unblocked(
         tx, {id_: await _without_lost_turn(tx, one) for id_, one in found.items()}, one_tree=found
     )
 

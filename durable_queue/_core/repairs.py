@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from durable_queue._core.family import MAX_CHILDREN, QUERY_COST, TooLargeError, ancestors_of
 from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.reopening import loses_time_at_retry, reopen, retries_for
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import DependencyCycleError, TaskStateError
@@ -23,10 +24,11 @@ MAX_RETRIES = 10
 
 
 class Repair(NamedTuple):
-    """The fields `retries` and `fresh_retry` of an `Explanation`."""
+    """The fields `retries`, `fresh_retry` and `outdated_by` of an `Explanation`."""
 
     retries: tuple[str, ...] = ()
     fresh_retry: str | None = None
+    outdated_by: str | None = None
 
 
 class _Trial(Transaction):
@@ -45,8 +47,21 @@ async def repair_of(tx: Transaction, task: StoredTask) -> Repair:
     """Return how to reopen a task; the transaction must not be written."""
     if task.status not in REOPENABLE:
         return Repair()
+    ancestors = await ancestors_of(tx.storage, task)
+    cause_id = task.last_failure.cause_task_id if task.last_failure else None
+    causes = await tx.get_many([cause_id] if cause_id else [])
+    family = [task, *ancestors] if any(one.is_replacing for one in (task, *ancestors)) else []
+    outdated = await OutdatedSearch(tx).among([*family, *causes.values()])
+    if newer := next((outdated[id_] for id_ in (task.id, *causes) if id_ in outdated), None):
+        return Repair(outdated_by=newer)
     # From the top, because the retry of one leaf leaves the tree failed if another has failed too.
-    chain = [task, *takewhile(lambda one: one.status in REOPENABLE, await ancestors_of(tx.storage, task))]
+    above = takewhile(lambda one: one.status in REOPENABLE and one.id not in outdated, ancestors)
+    return await _repair_of_chain(tx, [task, *above])
+
+
+async def _repair_of_chain(tx: Transaction, chain: list[StoredTask]) -> Repair:
+    """Return how to reopen the first task of a chain, in which each task is followed by its owner."""
+    task = chain[0]
     if chain[-1].children is None and chain[-1].takes_outputs:
         try:
             if task.id in await _reopened_by(tx, chain[-1], fresh=False):

@@ -37,14 +37,16 @@ async def replace(tx: Transaction, call: StoredTask, max_delay: timedelta | None
     Raises:
         NotImplementedError: the storage does not keep `started_at`, or the metadata of the call.
         TaskAlreadyExistsError: the id of the call is taken.
-        TaskStateError: another type holds the key, or the task that would be replaced has dependencies.
+        TaskStateError: another type holds the key and is not being cancelled, or the task that would be replaced has
+            dependencies.
     """
     if Capability.STEPS not in tx.storage.capabilities:
         raise NotImplementedError(NO_STARTS)
     if call.metadata_text is not None and not tx.storage.keeps_metadata:
         raise NotImplementedError(NO_METADATA)
+    call = changed(call, is_replacing=True)
     holder = await find_holder(tx, str(call.deduplication_key))
-    if holder is not None and holder.type != call.type:
+    if holder is not None and holder.type != call.type and not holder.cancel_requested:
         raise TaskStateError(
             f"a call of {call.type!r} cannot replace task {holder.id!r} of type {holder.type!r}, which has the same "
             "deduplication_key; give the two functions different keys, or cancel that task"

@@ -108,7 +108,8 @@ def named_ids(explanation: Explanation) -> list[str]:
     """Return the ids of the tasks that `render` names."""
     paths = [reason.task_ids for reason in explanation.reasons if reason.task_ids]
     ends = [path[end] for path in paths for end in (0, -1)]
-    return list(dict.fromkeys(filter(None, [explanation.task_id, *ends, explanation.fresh_retry])))
+    ids = [explanation.task_id, *ends, explanation.fresh_retry, explanation.outdated_by]
+    return list(dict.fromkeys(filter(None, ids)))
 
 
 def describe_statuses(statuses: Mapping[TaskStatus, int]) -> str:
@@ -219,6 +220,9 @@ def _steps_sentence(names: Sequence[str]) -> str:
 
 
 def _retry_sentence(task: Explanation, style: Style) -> str:
+    if task.outdated_by:
+        newer = _name(task.outdated_by, None, style)
+        return f"That work is outdated, because {newer} has a newer call with the same deduplication key."
     if task.fresh_retry:
         name = "it" if task.fresh_retry == task.task_id else _name(task.fresh_retry, None, style)
         call = f"; queue.retry({task.fresh_retry!r}, fresh=True) makes them anew" if style.shows_calls else ""

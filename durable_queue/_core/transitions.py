@@ -36,6 +36,7 @@ _REPLACED_FIELDS = (
     "call_form",
     "limit_key",
     "runs_once",
+    "is_replacing",
     "retry_policy",
     "priority",
     "next_attempt_at",
@@ -230,6 +231,12 @@ def behind(task: StoredTask, ids: Iterable[str]) -> StoredTask:
     )
 
 
+def can_be_deferred(task: StoredTask, ids: Iterable[str]) -> bool:
+    """Whether a task has yet to start, and does not wait for all of some others."""
+    is_unstarted = task.status in (PENDING, WAITING) and task.children is None
+    return is_unstarted and not set(task.depends_on).issuperset(ids)
+
+
 def defer(task: StoredTask, ids: Iterable[str], now: datetime) -> StoredTask:
     """Put a task that has not started behind some active ones."""
     return _move("defer", behind(task, ids), WAITING, now)
@@ -398,6 +405,7 @@ def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each fie
     copy.held_with_owner = task.held_with_owner
     copy.held_spawns = task.held_spawns
     copy.runs_once = task.runs_once
+    copy.is_replacing = task.is_replacing
     return copy
 
 

@@ -17,6 +17,9 @@ from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
+MAX_ANCESTORS = 100
+"""How many owners of owners are followed."""
+
 
 async def walk(
     records: Records,
@@ -48,6 +51,21 @@ async def walk(
             go_below(task)
             yield task
         await checkpoint()
+
+
+async def parents_above(
+    records: Records, tasks: Collection[StoredTask], without: Container[str] = ()
+) -> list[StoredTask]:
+    """Return the other parents in whose trees some tasks may lie. The search ends at the ids in `without`."""
+    seen, found, level = {task.id for task in tasks}, [], list(tasks)
+    for _ in range(MAX_ANCESTORS):
+        ids = {task.parent_id for task in level if task.parent_id and task.is_owned} - seen
+        if not (new := sorted(id_ for id_ in ids if id_ not in without)):
+            break
+        seen.update(new)
+        level = list((await records.get_many(new)).values())
+        found += level
+    return found
 
 
 def needs(task: StoredTask, dependency: str) -> bool:

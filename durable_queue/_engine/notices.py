@@ -235,6 +235,45 @@ def key_has_other_function(holder_type: str) -> Notice:
     )
 
 
+def cancelled_at_once(cause_id: str) -> Notice:
+    """For an enqueue whose task depends on an earlier failure."""
+    return Notice(
+        "cancelled at once",
+        f"a new task of {{}} is cancelled at once, because it depends on task {cause_id!r}, which has failed; retry "
+        "that task with dependents=True, or pass on_dependency_failure=DependencyFailurePolicy.RUN to run anyway",
+    )
+
+
+def retry_is_outdated(task_id: str, newer_id: str) -> Notice:
+    """For a retry by id that reopens an outdated task."""
+    return Notice(
+        "outdated",
+        f"a task of {{}} is retried although it is outdated: task {task_id!r} may overwrite the data of the newer "
+        f"task {newer_id!r}; enqueue the current data again. retry_group and replay skip such tasks",
+    )
+
+
+def earlier_call_goes_on(task_id: str) -> Notice:
+    """For a cancel of the latest replacing call of a key."""
+    return Notice(
+        "earlier call",
+        f"the latest call of {{}} is cancelled, but the earlier task {task_id!r} with its deduplication_key waits for "
+        "a retry and will still run; to cancel both, give the calls a group and use cancel_group",
+    )
+
+
+REPLACING_CALL_IS_CACHED = Notice(
+    "cached replace",
+    "{} is cached and is enqueued with replace=True, so after the calls A, B and A the cache skips the last, and the "
+    "effect of B stays; do not cache this function",
+)
+
+KEY_IS_DUE_LATER = Notice(
+    "due later",
+    "a call of {} is dropped, although the task that has its deduplication_key is due much later; pass replace=True "
+    "to enqueue so that the latest call sets the time, or replace=False if the wait is meant",
+)
+
 KEY_HAS_OTHER_ARGUMENTS = Notice(
     "deduplicated",
     "a call of {} is dropped, although the task that has its deduplication_key has other arguments; "

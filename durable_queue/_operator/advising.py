@@ -59,6 +59,7 @@ class Advice:
             make the whole tree complete.
         obstacles: a sentence of advice for each problem that no change to a task can solve, such as a closed gate.
         needs_damaged_record: whether the task waits for a record that cannot be read.
+        is_outdated: whether a newer call has replaced the work, so that no retry is offered.
     """
 
     retry: Remedy | None = None
@@ -66,6 +67,7 @@ class Advice:
     others: tuple[Remedy, ...] = ()
     obstacles: tuple[str, ...] = ()
     needs_damaged_record: bool = False
+    is_outdated: bool = False
 
     @property
     def remedies(self) -> list[Remedy]:
@@ -79,10 +81,11 @@ async def advise(queue: DurableQueue, task: StoredTask, explanation: Explanation
     if explanation is None:
         return Advice(release=release)
     if explanation.status.is_terminal:
-        retry = (
-            None if explanation.status is TaskStatus.COMPLETED else await _retry_for(queue, task, explanation)
-        )
-        return Advice(retry=retry, release=release, others=tuple(_others_for(task, explanation, retry)))
+        is_outdated = explanation.outdated_by is not None
+        is_settled = is_outdated or explanation.status is TaskStatus.COMPLETED
+        retry = None if is_settled else await _retry_for(queue, task, explanation)
+        others = tuple(_others_for(task, explanation, retry))
+        return Advice(retry=retry, release=release, others=others, is_outdated=is_outdated)
     root = explanation.cause or explanation
     obstacles = tuple(dict.fromkeys(filter(None, map(_advice_on, (*explanation.reasons, *root.reasons)))))
     is_damaged = explanation.cause is None and any(reason.task_ids for reason in explanation.reasons)
@@ -105,7 +108,7 @@ def offers_for(task: StoredTask, advice: Advice) -> list[tuple[Change, StoredTas
         else:
             offers += [(remedy.change, target) for target in remedy.targets[:_MAX_TARGETS]]
     # If a task has ended, its advice already has every retry that can help.
-    if not (task.status.is_terminal and advice.retry):
+    if not (task.status.is_terminal and (advice.retry or advice.is_outdated)):
         offers += [(change, task) for change in _PLAIN_CHANGES if change.applies_to(task)]
     return list({(one.verb, one.fresh, target.id): (one, target) for one, target in offers}.values())
 

@@ -6,6 +6,7 @@ from typing import Literal
 
 import attrs
 
+from durable_queue._core.operations import refusal_without_consumer
 from durable_queue._engine.methods.operations import Retry
 from durable_queue.errors import TaskStateError
 from durable_queue.preview import Preview, retry_keeping_time
@@ -20,6 +21,7 @@ class Change:
     """The name of a method of `DurableQueue`, with the options that it is given.
 
     `keeps_time` is for a retry of tasks that a filter has chosen. As with `retry_group`, none of them starts early.
+    `without` has the ids of the outdated tasks that such a retry would otherwise reopen as dependents or causes.
     """
 
     verb: Literal["retry", "hold", "release", "cancel"]
@@ -29,6 +31,7 @@ class Change:
     interrupt: bool = False
     force: bool = False
     keeps_time: bool = False
+    without: frozenset[str] = frozenset()
 
     @property
     def statuses(self) -> frozenset[TaskStatus]:
@@ -65,10 +68,15 @@ class Change:
     async def _retry(self, queue: DurableQueue | Preview, task_id: str) -> None:
         options = {"dependents": self.dependents, "causes": self.causes, "fresh": self.fresh}
         if self.keeps_time and isinstance(queue, Preview):
-            await retry_keeping_time(queue, task_id, **options)
-        elif self.keeps_time and isinstance(queue, DurableQueue) and await _would_start_early(queue, task_id):
+            await retry_keeping_time(queue, task_id, without=self.without, **options)
+        elif (
+            self.keeps_time
+            and isinstance(queue, DurableQueue)
+            and (self.without or await _would_start_early(queue, task_id))
+        ):
             # A consumer of an earlier release cannot read this request, so it is sent only where it makes a difference.
-            engine, request = engine_of(queue), Retry(task_id, None, keeps_time=True, **options)
+            request = Retry(task_id, None, keeps_time=True, without=tuple(self.without), **options)
+            engine = engine_of(queue)
             await engine.dispatcher.call(request, engine.begin_call)
         else:
             await queue.retry(task_id, dependents=self.dependents, causes=self.causes, fresh=self.fresh)
@@ -77,6 +85,12 @@ class Change:
 async def _would_start_early(queue: DurableQueue, task_id: str) -> bool:
     task = await queue.get_task(task_id)
     return task is not None and task.status is TaskStatus.CANCELLED and task.next_attempt_at is not None
+
+
+async def exact_refusal(queue: DurableQueue, task_id: str, error: Exception) -> Exception:
+    """Return why a preview has refused a retry or a new time. A preview takes an interrupted task for a running one."""
+    task = await queue.get_task(task_id) if await queue.consumer() is None else None
+    return (refusal_without_consumer(task) if task else None) or error
 
 
 async def retry_with_causes(queue: DurableQueue, task_id: str) -> str:

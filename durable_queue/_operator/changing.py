@@ -18,7 +18,7 @@ import attrs
 
 from durable_queue._core.holding import is_held
 from durable_queue._operator.change import Change
-from durable_queue._operator.selection import Selection
+from durable_queue._operator.selection import Outdated, Selection
 from durable_queue.errors import DurableQueueError, TaskNotFoundError, TaskStateError
 from durable_queue.preview import Preview
 from durable_queue.queue import DurableQueue
@@ -58,21 +58,30 @@ class Plan(Outcome):
 
 
 @attrs.frozen
-class _Choice:
-    """The ids of the tasks to change, in order, and whether the call for one of them may change another."""
+class Choice:
+    """The tasks to change.
 
+    Attributes:
+        change: the change to make to each of them.
+        ids: their ids, in order.
+        are_related: whether the call for one of them may change another.
+        outdated: how many selected tasks a retry skips because they are outdated.
+    """
+
+    change: Change
     ids: list[str]
     are_related: bool
+    outdated: int
 
 
-async def choose_to_retry(queue: DurableQueue, selection: Selection, unreadable: set[str]) -> list[str]:
-    """Return the ids of the selected tasks that have failed or were cancelled, in the order in which to retry them.
+async def choose_to_retry(
+    queue: DurableQueue, change: Change, selection: Selection, unreadable: set[str]
+) -> Choice:
+    """Return the selected tasks that have failed or were cancelled.
 
     A task that waits for its next attempt is left out, so that it keeps its delay.
     """
-    return (
-        await _choose(queue, Change("retry"), selection, lambda task: task.status.is_terminal, unreadable)
-    ).ids
+    return await _choose(queue, change, selection, lambda task: task.status.is_terminal, unreadable)
 
 
 async def choose_to_release(queue: DurableQueue, selection: Selection, unreadable: set[str]) -> list[str]:
@@ -116,9 +125,9 @@ async def change_many(
     last = (newest.created_at, newest.sequence)
     choice = await _choose(queue, change, selection, lambda task: (task.created_at, task.sequence) <= last)
     if choice.are_related:
-        return await _plan_and_call(queue, change, choice.ids)
+        return await _plan_and_call(queue, choice.change, choice.ids)
     # A plan would find no needless call here, and would double the time.
-    return await call_each(queue, change, choice.ids)
+    return await call_each(queue, choice.change, choice.ids)
 
 
 async def _choose(
@@ -127,17 +136,20 @@ async def _choose(
     selection: Selection,
     where: Callable[[StoredTask], bool],
     unreadable: set[str] | None = None,
-) -> _Choice:
+) -> Choice:
     """Return the selected tasks that meet `where`. The top of a tree comes before the tasks below it."""
     tops, below, are_related = list[str](), list[str](), False
-    async for task in selection.targets(queue, change, unreadable):
+    outdated = Outdated()
+    async for task in selection.targets(queue, change, outdated, unreadable):
         if where(task):
             is_below = task.held_with_owner if change.verb == "release" else task.is_owned
             # A retry does not put the tops first, because a tree fails through its leaves.
             (below if is_below and change.verb != "retry" else tops).append(task.id)
             are_related |= bool(task.depends_on or task.parent_id or task.is_input or task.held_with_owner)
     # A dependent is newer than its dependencies. It must be stopped before them, and started after them.
-    return _Choice((tops if change.verb in ("hold", "cancel") else tops[::-1]) + below[::-1], are_related)
+    ids = (tops if change.verb in ("hold", "cancel") else tops[::-1]) + below[::-1]
+    change = attrs.evolve(change, without=frozenset(outdated.related))
+    return Choice(change, ids, are_related, len(outdated.selected))
 
 
 async def _plan_and_call(queue: DurableQueue, change: Change, ids: Sequence[str]) -> Outcome:

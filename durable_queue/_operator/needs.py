@@ -1,15 +1,74 @@
-"""Finds the failed tasks whose retry would be of no use."""
+"""Decides whether anybody needs a failed task, for `why` and for the dashboard."""
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Collection
 
-from durable_queue._core.family import MAX_ANCESTORS, Relatives
+import attrs
+
+from durable_queue._core.family import Relatives
+from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.outdated import OutdatedSearch
+from durable_queue._core.trees import MAX_ANCESTORS
+from durable_queue._operator.reading import MeteredReader, reading_transaction
+from durable_queue._operator.states import cause_id, own_error_of
+from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
 
 _MAX_EXTRA_DEPENDENTS = 200
 """A level of tasks may have one dependent for each task, and this many more. Reading others would cost too much."""
+
+
+@attrs.frozen
+class Needs:
+    """The failed and cancelled tasks that need no help. A task may have several of these reasons.
+
+    Attributes:
+        outdated: the id of the newer call, by the id of each task whose work that call has replaced.
+        unneeded: the ids of the tasks whose results no job can use any more.
+        tolerated: the ids of the tasks without which all dependents go on. A retry may still be of use.
+        cost: see `MeteredReader`.
+    """
+
+    outdated: dict[str, str]
+    unneeded: set[str]
+    tolerated: set[str]
+    cost: int
+
+    def is_stuck(self, task: StoredTask) -> bool:
+        """Return whether none of the reasons applies to a task."""
+        is_outdated = task.id in self.outdated or cause_id(task) in self.outdated
+        return not (is_outdated or task.id in self.unneeded or task.id in self.tolerated)
+
+
+async def needs_of(queue: DurableQueue, tasks: Collection[StoredTask], budget: float = math.inf) -> Needs:
+    """Judge the failed and cancelled ones among some tasks. Each reason may take about `budget` reads."""
+    ended = [task for task in tasks if task.status in REOPENABLE]
+    reader, search = MeteredReader(queue), OutdatedSearch(reading_transaction(queue), budget=budget)
+    outdated = await search.among(ended)
+    unneeded = await _unneeded_by_row(reader, ended, budget)
+    return Needs(outdated, unneeded, await _tolerated_among(reader, ended, budget), reader.cost + search.cost)
+
+
+async def outdated_among(queue: DurableQueue, tasks: Collection[StoredTask]) -> dict[str, str]:
+    """Return only `Needs.outdated`."""
+    return await OutdatedSearch(reading_transaction(queue)).among(tasks)
+
+
+async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask], budget: float) -> set[str]:
+    """Judge each row of the overview alone, as its button does. Otherwise a doubt about one row would affect all."""
+    rows: dict[tuple[str, str] | None, list[StoredTask]] = defaultdict(list)
+    for task in tasks:
+        error = own_error_of(task)
+        rows[None if error is None else (task.type, error)].append(task)
+    unneeded: set[str] = set()
+    left, end = list(rows.values()), reader.cost + budget
+    while left and reader.cost < end:
+        unneeded |= await unneeded_among(reader, left.pop())
+    # Many rows may share their dependents, so the rest is judged together, which reads those only once.
+    return unneeded | await unneeded_among(reader, [task for row in left for task in row])
 
 
 async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> set[str]:
@@ -21,7 +80,7 @@ async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> s
     seen = {task.id for task in tasks}
     needed = {task.id for task in tasks if not task.is_owned}
     level = seen - needed
-    needs_of: dict[str, set[str]] = defaultdict(set)
+    needed_by: dict[str, set[str]] = defaultdict(set)
     for _ in range(MAX_ANCESTORS):
         ids = await records.get_dependent_ids(level) if level else ()
         if not level or len(ids) > len(level) + _MAX_EXTRA_DEPENDENTS:
@@ -31,7 +90,7 @@ async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> s
             break
         dependents = [task for task in found.values() if _may_go_on(task)]
         for task in dependents:
-            needs_of[task.id] |= level.intersection(task.depends_on) - task.added_dependencies
+            needed_by[task.id] |= level.intersection(task.depends_on) - task.added_dependencies
         needed.update(task.id for task in dependents if not task.is_owned)
         level = {task.id for task in dependents if task.is_owned} - seen
         seen |= level
@@ -39,7 +98,7 @@ async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> s
     needed |= level
     spreading = list(needed)
     while spreading:
-        reached = needs_of[spreading.pop()] - needed
+        reached = needed_by[spreading.pop()] - needed
         needed |= reached
         spreading += reached
     return {task.id for task in tasks} - needed
@@ -50,3 +109,42 @@ def _may_go_on(task: StoredTask) -> bool:
     if task.status is TaskStatus.CANCELLED:
         return bool(task.last_failure and task.last_failure.cause_task_id)
     return task.status is not TaskStatus.COMPLETED
+
+
+async def _tolerated_among(reader: MeteredReader, tasks: Collection[StoredTask], budget: float) -> set[str]:
+    """Return the ids of the tasks that have dependents, all of which go on without them.
+
+    A child or an input that has ended because of a task counts too, if its own failure is tolerated.
+    """
+    # By the id of each task that has dependents, the ids of those that cannot do without it.
+    victims: dict[str, set[str]] = {}
+    parts: set[str] = set()
+    level, end = {task.id: task for task in tasks}, reader.cost + budget
+    seen = set(level)
+    for _ in range(MAX_ANCESTORS):
+        ids = await reader.get_dependent_ids(level.keys()) if level else ()
+        if not ids or reader.cost + len(ids) > end:
+            break
+        dependents = (await reader.get_many(ids)).values()
+        for user in dependents:
+            defaults = defaults_of(user)
+            for task in filter(None, map(level.get, user.depends_on)):
+                if task.id not in defaults:
+                    victims.setdefault(task.id, set()).add(user.id)
+                # The child of another parent only waits for its turn, which excuses no failure.
+                elif not (user.is_owned and task.id in user.behind):
+                    victims.setdefault(task.id, set())
+        parts.update(one.id for one in dependents if (one.parent_id or one.is_input) and cause_id(one))
+        level = {one.id: one for one in dependents if one.id in parts and one.id not in seen}
+        seen.update(level)
+    tolerated: set[str] = set()
+    while (
+        found := {id_ for id_, users in victims.items() if users <= parts and users <= tolerated} - tolerated
+    ):
+        tolerated |= found
+    return tolerated
+
+
+def defaults_of(task: StoredTask) -> frozenset[str]:
+    """Return the ids of the dependencies whose outputs a task takes, or has returned, with a default."""
+    return task.tolerated | task.children.tolerated if task.children else task.tolerated

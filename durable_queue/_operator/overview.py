@@ -15,9 +15,8 @@ import attrs
 
 from durable_queue._core.family import tops_of
 from durable_queue._core.scheduling import GROUP as SCHEDULES_GROUP
-from durable_queue._operator.needs import unneeded_among
+from durable_queue._operator.needs import needs_of
 from durable_queue._operator.reading import MeteredReader
-from durable_queue._operator.selection import own_error_of
 from durable_queue._operator.trees import read_tree
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage._ordering import order_key
@@ -35,24 +34,32 @@ _SEARCHED = 100
 _RUNNING_FIRST = (TaskStatus.RUNNING, TaskStatus.PENDING, TaskStatus.RETRY_SCHEDULED, TaskStatus.WAITING)
 
 
-Prospect: TypeAlias = Literal["retriable", "stranded", "unneeded"]
+Prospect: TypeAlias = Literal["retriable", "stranded", "unneeded", "outdated"]
 """What a retry would do for a failed task.
 
 - ``retriable``: it has failed with an error of its own, and its result is still needed.
 - ``stranded``: it has failed because of another task, and that task is not retriable.
 - ``unneeded``: no job can use its result any more.
+- ``outdated``: a newer call has replaced its work.
 """
 
 
 @attrs.frozen
 class SimilarFailures:
-    """The failed tasks of one type whose last error has the same class, with the one that failed last."""
+    """The failed tasks of one type whose last error has the same class, with the one that failed last.
+
+    Attributes:
+        is_stuck: whether any of them needs help.
+        newer_id: the id of the call that outdates the latest one, or None.
+    """
 
     prospect: Prospect
     type: str
     error_type: str
     count: int
     latest: StoredTask
+    is_stuck: bool
+    newer_id: str | None
 
 
 @attrs.frozen
@@ -80,42 +87,34 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
     """Return the failed tasks by type and class of error, after reading about `budget` records."""
     reader, engine = MeteredReader(queue), engine_of(queue)
     tasks, is_all = await reader.with_status(TaskStatus.FAILED, budget, newest_first=True)
-    unneeded = await _unneeded_by_row(reader, tasks, budget)
-    needed = {task.id for task in tasks} - unneeded
+    needs = await needs_of(queue, tasks, budget)
+    needed = {task.id for task in tasks} - needs.unneeded
     has_damage = bool(await engine.faults.report_unreadable(engine.storage))
     alike: dict[tuple[Prospect, str, str], list[StoredTask]] = defaultdict(list)
     for task in tasks:
         if (failure := task.last_failure) is None:
             continue
         if failure.cause_task_id is None:
-            alike["unneeded" if task.id in unneeded else "retriable", task.type, failure.error_type].append(
-                task
-            )
-        elif is_all and failure.cause_task_id not in needed and not task.is_owned:
+            prospect: Prospect = "retriable" if task.id in needed else "unneeded"
+            alike[
+                "outdated" if task.id in needs.outdated else prospect, task.type, failure.error_type
+            ].append(task)
+        elif (
+            is_all
+            and failure.cause_task_id not in needed
+            and not task.is_owned
+            and task.id not in needs.outdated
+        ):
             alike["stranded", task.type, failure.error_type].append(task)
-    kinds = [
-        SimilarFailures(*key, len(members), max(members, key=lambda task: task.updated_at))
-        for key, members in alike.items()
-    ]
+    kinds = []
+    for key, members in alike.items():
+        latest, is_stuck = max(members, key=lambda task: task.updated_at), any(map(needs.is_stuck, members))
+        kinds.append(SimilarFailures(*key, len(members), latest, is_stuck, needs.outdated.get(latest.id)))
     kinds.sort(
         key=lambda kind: (get_args(Prospect).index(kind.prospect), -kind.count, kind.type, kind.error_type)
     )
     consequences = len(tasks) - sum(kind.count for kind in kinds)
-    return Failures(kinds, consequences, len(tasks), not is_all, has_damage, reader.cost)
-
-
-async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask], budget: int) -> set[str]:
-    """Judge each row alone, as its button does. Otherwise a doubt about one row would give all others a button."""
-    rows: dict[tuple[str, str] | None, list[StoredTask]] = defaultdict(list)
-    for task in tasks:
-        error = own_error_of(task)
-        rows[None if error is None else (task.type, error)].append(task)
-    unneeded: set[str] = set()
-    left, end = list(rows.values()), reader.cost + budget
-    while left and reader.cost < end:
-        unneeded |= await unneeded_among(reader, left.pop())
-    # Many rows may share their dependents, so the rest is judged together, which reads those only once.
-    return unneeded | await unneeded_among(reader, [task for row in left for task in row])
+    return Failures(kinds, consequences, len(tasks), not is_all, has_damage, reader.cost + needs.cost)
 
 
 @attrs.frozen

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from durable_queue._core.family import QUERY_COST
+from durable_queue._core.transaction import Transaction
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import TaskFilter
@@ -67,6 +68,12 @@ class MeteredReader:
 
     def _charge(self, tasks: Collection[StoredTask], count: int) -> None:
         self.cost += max(count, QUERY_COST) + sum(_size_of(task) // _CHARACTERS_PER_RECORD for task in tasks)
+
+
+def reading_transaction(queue: DurableQueue) -> Transaction:
+    """Return a transaction through which a rule can read the queue's storage. It is never written."""
+    engine = engine_of(queue)
+    return Transaction(engine.storage, engine.clock.now())
 
 
 def _size_of(task: StoredTask) -> int:

@@ -7,9 +7,12 @@ from typing import Literal, TypeAlias
 
 import attrs
 
+from durable_queue._core.outdated import OutdatedSearch
+from durable_queue._core.retrying_many import within_reach
 from durable_queue._operator.change import Change
 from durable_queue._operator.needs import unneeded_among
-from durable_queue._operator.reading import MeteredReader
+from durable_queue._operator.reading import MeteredReader, reading_transaction
+from durable_queue._operator.states import own_error_of
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -20,10 +23,17 @@ STATES: dict[str, State] = {**{status.value: status for status in TaskStatus}, "
 _PAGE = 500
 
 
-def own_error_of(task: StoredTask) -> str | None:
-    """Return the class of a task's last error, or None if it has none or the error was that of another task."""
-    failure = task.last_failure
-    return failure.error_type if failure and failure.cause_task_id is None else None
+@attrs.define
+class Outdated:
+    """The ids of the outdated tasks that the retry of a selection leaves alone.
+
+    Attributes:
+        selected: those that match the filters.
+        related: those that the retry of another task would reopen.
+    """
+
+    selected: set[str] = attrs.Factory(set)
+    related: set[str] = attrs.Factory(set)
 
 
 @attrs.frozen
@@ -80,9 +90,11 @@ class Selection:
         return tasks
 
     async def targets(
-        self, queue: DurableQueue, change: Change, unreadable: set[str] | None = None
+        self, queue: DurableQueue, change: Change, outdated: Outdated, unreadable: set[str] | None = None
     ) -> AsyncIterator[StoredTask]:
-        """Yield the matching tasks that a change applies to, newest first."""
+        """Yield the matching tasks that a change applies to, newest first. A retry adds to `outdated`."""
+        tx = reading_transaction(queue)
+        search = OutdatedSearch(tx, TaskFilter(self.statuses, self.type, self.group, self.name).matches)
         after, only_held = None, change.verb == "release"
         if self.error is not None and unreadable is None:
             # A damaged record is in no row of the overview, so it must not keep a row from being retried.
@@ -95,6 +107,11 @@ class Selection:
                 tasks = [task for task in tasks if own_error_of(task) == self.error]
                 unneeded = await unneeded_among(MeteredReader(queue), tasks)
                 tasks = [task for task in tasks if task.id not in unneeded]
+            if change.verb == "retry":
+                outdated.selected.update(await search.among(tasks))
+                tasks = [task for task in tasks if task.id not in outdated.selected]
+                reached = await within_reach(tx, tasks, dependents=change.dependents, causes=change.causes)
+                outdated.related.update(await search.among(reached))
             for task in tasks:
                 yield task
             after = page[-1]

@@ -34,3 +34,9 @@ def cause_id(task: StoredTask) -> str | None:
     """Return the id of the task because of which this one failed or was cancelled, or None."""
     has_ended_badly = task.status in (TaskStatus.FAILED, TaskStatus.CANCELLED)
     return task.last_failure.cause_task_id if has_ended_badly and task.last_failure else None
+
+
+def own_error_of(task: StoredTask) -> str | None:
+    """Return the class of a task's last error, or None if it has none or the error was that of another task."""
+    failure = task.last_failure
+    return failure.error_type if failure and failure.cause_task_id is None else None

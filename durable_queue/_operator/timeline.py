@@ -12,7 +12,7 @@ from itertools import accumulate
 
 import attrs
 
-from durable_queue._core.family import MAX_ANCESTORS
+from durable_queue._core.trees import MAX_ANCESTORS
 from durable_queue._operator.reading import MeteredReader
 from durable_queue._operator.trees import Tree, read_tree
 from durable_queue.queue import DurableQueue, engine_of

@@ -253,12 +253,13 @@ class Unordered:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Unordered) or len(self._text) != len(other._text):
             return False
-        return self._text == other._text or self._sorted() == other._sorted()
+        return self._text == other._text or self.sorted() == other.sorted()
 
     def __hash__(self) -> int:
         return len(self._text)
 
-    def _sorted(self) -> str:
+    def sorted(self) -> str:
+        """Return the text with its keys sorted."""
         try:
             return unlimited_text(decode(self._text), sort_keys=True)
         except PayloadError:

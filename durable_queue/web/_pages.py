@@ -15,6 +15,7 @@ from durable_queue._operator import display
 from durable_queue._operator.advising import advise
 from durable_queue._operator.explained import describe_explanation
 from durable_queue._operator.finding import Finder, QueueRecords
+from durable_queue._operator.selection import Outdated
 from durable_queue.clock import QueueClock
 from durable_queue.errors import CorruptRecordError
 from durable_queue.health import ProgressReport, QueueHealth, RunState
@@ -158,8 +159,8 @@ class Pages:
         """What a change to all matching tasks would be applied to."""
         verb, selection = query.verb_for_all(), query.selection_to_change()
         tasks: list[StoredTask] = []
-        count = 0
-        async for task in selection.targets(queue, verb.change):
+        count, outdated = 0, Outdated()
+        async for task in selection.targets(queue, verb.change, outdated):
             count += 1
             if count <= 10:
                 tasks.append(task)
@@ -170,7 +171,14 @@ class Pages:
             if count > _MAX_COUNTED
             else display.describe_count(count, "task")
         )
-        return {"verb": verb, "selection": selection, "tasks": tasks, "count": count, "amount": amount}
+        return {
+            "verb": verb,
+            "selection": selection,
+            "tasks": tasks,
+            "count": count,
+            "amount": amount,
+            "outdated": len(outdated.selected),
+        }
 
     async def _get_health(self, queue: DurableQueue, may_ask: bool) -> QueueHealth | None:
         overdue = self._clock.monotonic() - self._health_expires

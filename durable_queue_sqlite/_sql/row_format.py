@@ -82,6 +82,7 @@ _RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
     "behind": ("behind", frozenset),
     "outlasts": ("outlasts", frozenset),
     "runsOnce": ("runs_once", bool),
+    "isReplacing": ("is_replacing", bool),
 }
 _RARE_DETAILS: Final[dict[str, tuple[str, type]]] = {
     "heldWithOwner": ("held_with_owner", bool),
@@ -125,6 +126,7 @@ def _rare_relations(task: StoredTask) -> Row:
         task.behind,
         task.outlasts,
         task.runs_once,
+        task.is_replacing,
     )
 
 

@@ -24,7 +24,7 @@ async def test_dependents_are_stopped_first_and_started_last(queue_with, verb, s
 
 async def test_a_task_that_waits_for_its_next_attempt_is_not_chosen_for_a_retry(queue_with):
     queue = await queue_with(task("a", "failed"), task("b", "retryScheduled", next_attempt_at=FUTURE))
-    assert await choose_to_retry(queue, Selection(), set()) == ["id-a"]
+    assert (await choose_to_retry(queue, Change("retry"), Selection(), set())).ids == ["id-a"]
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Mapping
 from datetime import UTC, datetime
 
 import attrs
@@ -11,6 +11,7 @@ import attrs
 from durable_queue import StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import MAX_NAMED
 from durable_queue._command.operate.store import Store
+from durable_queue._operator.needs import Needs
 from durable_queue._operator.states import cause_id, state_of
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import kind_of
@@ -104,26 +105,11 @@ class Search:
         return examples
 
 
-async def tolerated_among(store: Store, tasks: Iterable[StoredTask]) -> set[str]:
-    """Return the ids of those that did not complete, and for which every dependent takes a default."""
-    ids = {task.id for task in tasks if state_of(task) in ("failed", "cancelled")}
-    tolerated, needed = set[str](), set[str]()
-    for one in (await store.records.get_many(await store.records.get_dependent_ids(ids))).values():
-        tolerated |= defaults_of(one)
-        needed |= ids.intersection(one.depends_on) - defaults_of(one)
-    return ids & tolerated - needed
-
-
 async def successors_of(store: Store, task: StoredTask) -> list[StoredTask]:
     """Return the later tasks with the same deduplication key that were stored behind a task."""
     ids = await store.records.get_dependent_ids([task.id]) if task.deduplication_key else ()
     dependents = (await store.records.get_many(ids)).values()
     return [one for one in dependents if one.deduplication_key == task.deduplication_key]
-
-
-def defaults_of(task: StoredTask) -> frozenset[str]:
-    """Return the ids of the dependencies whose outputs a task takes, or has returned, with a default."""
-    return task.tolerated | task.children.tolerated if task.children else task.tolerated
 
 
 def _cause_key(task: StoredTask) -> tuple[str, str, str | None]:
@@ -146,13 +132,15 @@ def category_of(task: StoredTask) -> str:
     return "scheduled" if state == "pending" else state
 
 
-def by_cause(tasks: Mapping[str, StoredTask], tolerated: Collection[str]) -> list[list[StoredTask]]:
+def by_cause(tasks: Mapping[str, StoredTask], needs: Needs) -> list[list[StoredTask]]:
     """Return the root causes, beginning with those that need help. Many of one kind and type count as one."""
     kinds: dict[tuple[str, str], list[StoredTask]] = defaultdict(list)
     for task in sorted(tasks.values(), key=order_key):
         cause = tasks.get(cause_id(task) or "")
-        if cause is None or not cause.status.is_terminal:
-            kinds["tolerated" if task.id in tolerated else category_of(task), task.type].append(task)
+        # After a purge, nothing may lead from the cause to a task that still needs help.
+        is_stranded = cause is not None and cause.id in needs.unneeded and not task.is_owned
+        if cause is None or not cause.status.is_terminal or is_stranded:
+            kinds[category_of(task) if needs.is_stuck(task) else "needs no help", task.type].append(task)
     causes = []
     for key in sorted(
         kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")

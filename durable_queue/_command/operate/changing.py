@@ -25,7 +25,7 @@ from durable_queue._command.operate.shell_jobs import (
     given_name,
 )
 from durable_queue._command.operate.store import CommandError, Store
-from durable_queue._operator.change import Change
+from durable_queue._operator.change import Change, exact_refusal
 from durable_queue._operator.changing import (
     Answers,
     Outcome,
@@ -36,6 +36,7 @@ from durable_queue._operator.changing import (
 )
 from durable_queue._operator.display import describe_count
 from durable_queue._operator.holds import held_among, to_release
+from durable_queue._operator.needs import outdated_among
 from durable_queue._operator.reach import interruptible, is_over, unfinished_below
 from durable_queue._operator.selection import Selection
 from durable_queue._operator.states import cause_id, state_of
@@ -53,7 +54,11 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     )
     if not ids:
         selection = Selection(TaskStatus.FAILED if options.failed else None, options.type, store.group)
-        ids = await choose_to_retry(store.queue, selection, store.unreadable)
+        choice = await choose_to_retry(store.queue, change, selection, store.unreadable)
+        change, ids = choice.change, choice.ids
+        if choice.outdated:
+            skipped = describe_count(choice.outdated, "outdated task")
+            out.say(f"skipping {skipped}, because newer calls have replaced that work")
     preview = store.queue.preview()
     tried = await plan(preview, change, ids)
     if tried.error:
@@ -63,6 +68,9 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
         raise await refusal_of(store, *next(iter(refused.items())))
     before = await store.records.get_many(preview.changes)
     is_consumed = await store.queue.consumer() is not None
+    # Otherwise the command's own queue makes the change, and logs this warning.
+    if options.tasks and (is_consumed or options.dry_run):
+        await _warn_of_outdated(store, before)
     if planned and not options.dry_run:
         refused |= (await store.change(lambda queue: _make(queue, change, planned))).refusals
     reported = await _report(store, options, out, preview, before=before, without=refused)
@@ -85,6 +93,13 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
     else:
         await _say_what_follows(store, options, out, f"{count} will run", changed, is_consumed=is_consumed)
     return await _warn_of(store, refused)
+
+
+async def _warn_of_outdated(store: Store, tasks: Mapping[str, StoredTask]) -> None:
+    if outdated := await outdated_among(store.queue, tasks.values()):
+        old, new = next(iter(outdated.items()))
+        names = await store.names([old, new])
+        warn(f"{names[old]} is outdated, so its retry may overwrite the data of the newer {names[new]}")
 
 
 async def cancel(store: Store, options: Namespace, out: Output) -> int:
@@ -325,7 +340,7 @@ async def _say_what_follows(
 
 async def refusal_of(store: Store, task_id: str, error: Exception) -> CommandError:
     """Return the error that ends a command when the queue has refused its change to a task."""
-    message = await _with_names(store, task_id, error)
+    message = await _with_names(store, task_id, await exact_refusal(store.queue, task_id, error))
     return CommandError(f"{message}. Nothing was changed. See:", await store.command_on("why", [task_id]))
 
 

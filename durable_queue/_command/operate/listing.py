@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 
 from durable_queue import CorruptRecordError, PayloadError, StoredTask, TaskStatus
-from durable_queue._command.operate.causes import defaults_of
 from durable_queue._command.operate.output import (
     Output,
     Row,
@@ -40,6 +39,7 @@ from durable_queue._operator.display import (
     short_id,
     visible,
 )
+from durable_queue._operator.needs import defaults_of
 from durable_queue._operator.states import STATUSES, cause_id, state_of
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import format_instant

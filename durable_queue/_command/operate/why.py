@@ -27,7 +27,6 @@ from durable_queue._command.operate.causes import (
     by_cause,
     category_of,
     successors_of,
-    tolerated_among,
 )
 from durable_queue._command.operate.output import (
     Output,
@@ -49,6 +48,7 @@ from durable_queue._operator.advising import Advice, Remedy, advise
 from durable_queue._operator.display import describe_count, describe_stopped, visible
 from durable_queue._operator.explained import describe_explanation
 from durable_queue._operator.holds import to_release
+from durable_queue._operator.needs import Needs, needs_of
 from durable_queue._operator.states import cause_id, state_of
 from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.tasks import ACTIVE_STATUSES
@@ -77,7 +77,6 @@ class _Finding:
     heading: str = ""
     count: int = 1
     is_for_tree: bool = False
-    is_tolerated: bool = False
     needs_fresh: bool = False
 
     def add(self, text: str) -> None:
@@ -211,14 +210,14 @@ class _Examiner:
                     if (category_of(one), one.type) == ("handed off", finding.task.type)
                 ]
                 finding.stand_for([tasks.pop(one.id) for one in reversed(alike)] or [finding.task])
-        tolerated = await tolerated_among(store, tasks.values())
-        causes, is_partial = by_cause(tasks, tolerated), search.is_sampled
+        needs = await needs_of(store.queue, tasks.values())
+        causes, is_partial = by_cause(tasks, needs), search.is_sampled
         left_out = len(causes[MAX_CAUSES:]) + sum(one.is_stuck for one in findings)
         findings = sorted(findings, key=lambda one: not one.is_stuck)[:MAX_CAUSES]
         left_out -= sum(one.is_stuck for one in findings)
         for alike in causes[:MAX_CAUSES]:
             with suppress(TaskNotFoundError):
-                findings.append(await self._cause(alike, list(tasks.values()), is_partial=is_partial))
+                findings.append(await self._cause(alike, list(tasks.values()), needs, is_partial=is_partial))
         if self._standstill and (unfinished := await store.page(ACTIVE_STATUSES, limit=1)):
             count = sum(counts[status] for status in ACTIVE_STATUSES)
             text = f"{describe_count(count, f'unfinished {store.noun}')} cannot go on, because {self._standstill}."
@@ -266,7 +265,7 @@ class _Examiner:
             return await self.store.queue.explain(task.id)
 
     async def _cause(
-        self, alike: Sequence[StoredTask], tasks: Sequence[StoredTask], *, is_partial: bool
+        self, alike: Sequence[StoredTask], tasks: Sequence[StoredTask], needs: Needs, *, is_partial: bool
     ) -> _Finding:
         """Explain the first of several tasks with the same cause, with a command for all."""
         first, ids, kind = alike[0], {task.id for task in alike}, category_of(alike[0])
@@ -283,7 +282,7 @@ class _Examiner:
         if kind == "cancelled":
             # A task that was cancelled on request needs no help.
             finding.is_stuck = False
-        if finding.is_tolerated:
+        if not needs.is_stuck(first):
             finding.is_stuck, finding.command = False, None
         owners = await owners_of(self.store.records, alike) if finding.is_for_tree else {}
         is_one_tree = len(owners) == len(alike) and len({one.id for one in owners.values()}) == 1
@@ -376,14 +375,18 @@ class _Examiner:
         """Add the advice for a task that has failed or was cancelled."""
         store, task, retry = self.store, finding.task, advice.retry
         finding.is_stuck = True
-        if await tolerated_among(store, [task]):
-            finding.is_tolerated = True
+        if advice.is_outdated:
+            return
+        needs = await needs_of(store.queue, [task])
+        if task.id in needs.tolerated:
             successors = await successors_of(store, task)
             if any(one.status is not TaskStatus.CANCELLED for one in successors):
                 finding.add("A later task with its deduplication key has taken over.")
                 return
             if not successors:
                 finding.add("That is tolerated: what takes its output gets a default.")
+        elif task.id in needs.unneeded and task.status is TaskStatus.FAILED:
+            finding.add("No job needs its result any more.")
         if retry is None:
             return
         if retry.change.fresh:

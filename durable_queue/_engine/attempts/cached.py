@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import Any
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.backend import HandlerReturn
@@ -16,6 +17,7 @@ from durable_queue._engine.caching.by_value import add_entry, identify
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
+from durable_queue._engine.notices import REPLACING_CALL_IS_CACHED
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.templates import Results
 from durable_queue.outcomes import Completed, Outcome, Requeued
@@ -59,6 +61,9 @@ class CachedAttempt:
         if not await self._take_turn(call):
             return Requeued(has_started=False)
         if isinstance(found := await self._cache.look_up(call), Completed):
+            # The enqueue can warn only of a function that is annotated to return None.
+            if task.is_replacing and found.result_text is None and task_type.returns is Any:
+                task_type.notices.warn(REPLACING_CALL_IS_CACHED)
             return found
         self.miss = found
         return None

@@ -14,11 +14,9 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.notices import KEY_HAS_OTHER_ARGUMENTS, key_has_other_function
-from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.methods.dropped_calls import warn_if_cancelled, warn_if_different
 from durable_queue._options.enqueue import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
-from durable_queue._util.json_text import Unordered
 from durable_queue.calls import Call, TaskId, declaration_of
 from durable_queue.errors import (
     LockUnavailableError,
@@ -118,10 +116,12 @@ async def store_drafts(
             created_at,
             ids_may_repeat=parts.drafter.id_generator is not None,
             access=Access.CONSUMER if parts.lock.is_ours else without_lock,
-            on_deduplicated=partial(_warn_if_different, parts.registry) if warns else None,
+            on_deduplicated=partial(warn_if_different, parts.registry, tx.now) if warns else None,
         )
         if parts.cancelled_keys.latest:
             await parts.cancelled_keys.check(tx, drafts, id_of)
+        if tx.by_dependency:
+            await warn_if_cancelled(parts.registry, tx, id_of.values())
         return ids_of(nodes, id_of)
 
     try:
@@ -135,21 +135,6 @@ async def store_drafts(
     except NeedsLockError:
         pass  # Go on outside this block, so that no traceback shows the internal error.
     return await _submit_with_lock_if_free(writer, partial(decide, without_lock=Access.INSERT_ONLY))
-
-
-def _warn_if_different(registry: Registry, dropped: StoredTask, holder: StoredTask) -> None:
-    """Warn if the holder of a deduplication key will not do what the dropped call asks for (S2.19)."""
-    notices = registry.types[dropped.type].notices
-    if holder.type != dropped.type:
-        notices.warn(key_has_other_function(holder.type))
-    elif _can_compare(dropped, holder) and Unordered(dropped.payload_text) != Unordered(holder.payload_text):
-        notices.warn(KEY_HAS_OTHER_ARGUMENTS)
-
-
-def _can_compare(dropped: StoredTask, holder: StoredTask) -> bool:
-    """Whether equal calls would have equal payloads. An output is stored as an id, which differs each time."""
-    has_outputs = dropped.takes_outputs and holder.takes_outputs
-    return not (has_outputs or holder.is_encrypted) and dropped.payload_version == holder.payload_version
 
 
 async def _submit_with_lock_if_free(

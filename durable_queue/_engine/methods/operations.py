@@ -24,6 +24,7 @@ from durable_queue._core import (
     reopening,
     replacing,
     rescheduling,
+    retrying_many,
     scheduling,
 )
 from durable_queue._core.transaction import Transaction
@@ -33,6 +34,7 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
 from durable_queue._engine.methods.operation_base import Operation, Query, Target
 from durable_queue._engine.methods.situation import explain_here
+from durable_queue._engine.methods.stale_calls import StaleCalls
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
 from durable_queue.errors import DecryptionError, TaskNotFoundError
@@ -76,6 +78,7 @@ class Cancel(Operation[bool]):
 
         async def decide(tx: Transaction) -> bool:
             answer, cancelled[:] = await cancelling.cancel(tx, self.task_id)
+            await _stale_calls(target).check_cancel(tx, self.task_id)
             return answer
 
         return await caller.change(
@@ -106,9 +109,22 @@ class Retry(Operation[str]):
     fresh: bool = False
     causes: bool = False
     keeps_time: bool = False
+    # Only together with `keeps_time`: both are for a task that a filter has chosen.
+    without: tuple[str, ...] = ()
+
+    async def run(self, target: Target, caller: Caller) -> str:
+        async def decide(tx: Transaction) -> str:
+            await _refuse_interrupted(target, tx, self.task_id)
+            mark = len(tx.journal)
+            await self.decide(tx)
+            await _stale_calls(target).check_retry(tx, mark)
+            return self.task_id
+
+        return await caller.change(decide, lambda _: self.written(target.parts))
 
     async def decide(self, tx: Transaction) -> str:
-        await (reopening.reopen if self.keeps_time else reopening.retry)(
+        rule = partial(reopening.reopen, without=set(self.without)) if self.keeps_time else reopening.retry
+        await rule(
             tx,
             self.task_id,
             retry_policy=self.policy,
@@ -141,7 +157,7 @@ class RetryGroup(Operation[int]):
         return await super().run(target, caller)
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
-        count, ending = await reopening.reopen_group(
+        count, ending = await retrying_many.reopen_group(
             tx, self.group, newer_than=self.since, retry_policy=self.policy
         )
         return RetryGroup(self.group, self.since, self.policy, tuple(ending)) if ending else count
@@ -158,7 +174,7 @@ class Replay(Operation[ReplayResult]):
     after: StoredTask | None = None
 
     async def decide(self, tx: Transaction) -> ReplayResult | Operation[ReplayResult]:
-        result, last = await reopening.replay_batch(
+        result, last = await retrying_many.replay_batch(
             tx, self.reason, self.so_far, dependents=self.dependents, after=self.after
         )
         return result if last is None else Replay(self.reason, self.dependents, result, _cursor(last))
@@ -204,6 +220,14 @@ class Reschedule(Operation[str]):
     delay: timedelta | None = None
     run_at: datetime | None = None
     priority: int | None = None
+
+    async def run(self, target: Target, caller: Caller) -> str:
+        async def decide(tx: Transaction) -> str:
+            if self.delay is not None or self.run_at is not None:
+                await _refuse_interrupted(target, tx, self.task_id)
+            return await self.decide(tx)
+
+        return await caller.change(decide, lambda _: self.written(target.parts))
 
     async def decide(self, tx: Transaction) -> str:
         return await rescheduling.reschedule(
@@ -483,6 +507,19 @@ OPERATIONS: dict[str, type[Operation[Any]]] = {
     )
 }
 """The operations that a request may name."""
+
+
+def _stale_calls(target: Target) -> StaleCalls:
+    target.stale_calls = target.stale_calls or StaleCalls(target.parts)
+    return target.stale_calls
+
+
+async def _refuse_interrupted(target: Target, tx: Transaction, task_id: str) -> None:
+    # The lock can be borrowed only while no queue runs tasks.
+    if target.parts.lock.is_on_loan and (
+        error := operations.refusal_without_consumer(await tx.require(task_id))
+    ):
+        raise error
 
 
 def _cursor(task: StoredTask) -> StoredTask:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from types import NoneType
 
 from durable_queue._core.admission import Draft
 from durable_queue._core.transitions import changed
@@ -10,6 +11,7 @@ from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue._engine.methods.enqueue import ids_of
 from durable_queue._engine.methods.operations import Replace
+from durable_queue._engine.notices import REPLACING_CALL_IS_CACHED
 from durable_queue._util.checks import check_optional_delay
 
 
@@ -26,6 +28,9 @@ async def replace(
         now = drafter.clock.now()
         draft = next(iter(Drafting(drafter, [node], now, enqueueing.metadata)))
         _check(draft)
+        task_type = drafter.registry.types[draft.record.type]
+        if task_type.cache and task_type.returns is NoneType:
+            task_type.notices.warn(REPLACING_CALL_IS_CACHED)
         call = changed(draft.record, created_at=drafter.created_at(now))
         task_id = await dispatcher.call(Replace(call, max_delay), check_open)
         enqueueing.ids = [task_id]

@@ -137,7 +137,7 @@ def test_a_refusal_is_in_the_words_of_the_command_and_changes_nothing(cli):
         "typo --delay 0": "no task",
         "dump --delay 0": "dump has completed",
         "upload --priority 1": "retry",
-        "busy --delay 1m --priority 1": "busy is running",
+        "busy --delay 1m --priority 1": "busy was interrupted",
         "brief --delay 2h --priority 1": "brief expires at",
     }.items():
         refused = cli(f"reschedule q.db {arguments}")

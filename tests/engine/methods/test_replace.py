@@ -35,7 +35,7 @@ from tests.engine.common import (
     told,
     tries,
 )
-from tests.engine.handlers import Script, fail, hand_off, succeed
+from tests.engine.handlers import Handler, Script, fail, hand_off, succeed
 from tests.helpers.settling import settle
 from tests.helpers.support import Other, Work
 from tests.helpers.waiting import eventually
@@ -576,3 +576,65 @@ async def test_an_id_that_is_taken_is_refused(make_queue):
 
     assert (first, type(second)) == ("same", TaskAlreadyExistsError)
     assert (await queue.get_task("same")).payload == {"n": 1}
+
+
+# Cancels and the cache
+
+
+@atomic_only
+async def test_another_function_follows_a_holder_that_is_being_cancelled(make_queue):
+    """S2.17."""
+    queue = make_queue(work=(handler := Handler()), tasks=[double], max_concurrent_tasks=4)
+    await queue.start()
+    running = await save(queue, 1)
+    await handler.began.wait()
+    await queue.cancel(running)
+
+    follower = await queue.enqueue(double.bind(2), deduplication_key="note", replace=True)
+
+    await settle()
+    assert await statuses(queue, [running, follower]) == ["running", "waiting"]
+    handler.released.set()
+    assert await queue.result(follower) == 4
+
+
+@atomic_only
+@pytest.mark.parametrize("way", ["latest", "oldest first", "group"])
+async def test_a_cancel_warns_only_if_it_leaves_an_earlier_call_to_its_retry(make_queue, caplog, way):
+    """S6.17."""
+    queue = make_queue(work=fail)
+    first = await save(queue, 1, group="g", retry_policy=tries(2, HOUR))
+    await run_all(queue)
+    latest = await save(queue, 2, group="g", delay=3)
+
+    if way == "oldest first":
+        await queue.cancel(first)
+    await (queue.cancel_group("g") if way == "group" else queue.cancel(latest))
+
+    assert [first in one and "cancel_group" in one for one in caplog.messages] == [True] * (way == "latest")
+
+
+@task(cache=True)
+async def annotated(text: str) -> None: ...
+
+
+@task(cache=True)
+async def unannotated(text): ...
+
+
+@task(cache=True)
+async def preview(text):
+    return text
+
+
+@memory_only
+@pytest.mark.parametrize(("function", "warnings"), [(annotated, 1), (unannotated, 1), (preview, 0)])
+async def test_a_cached_function_without_a_result_gets_one_warning(make_queue, caplog, function, warnings):
+    """S6.17."""
+    queue = make_queue(tasks=[function])
+    await queue.start()
+
+    for text in "ABA":
+        await queue.result(await queue.enqueue(function.bind(text), deduplication_key="note", replace=True))
+
+    assert ["replace=True" in one for one in caplog.messages] == [True] * warnings

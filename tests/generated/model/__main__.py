@@ -5,7 +5,7 @@ import logging
 from contextlib import ExitStack
 from functools import partial
 
-from tests.generated.model.changes import story_of_changes
+from tests.generated.model.changes import story_of_changes, story_of_retries
 from tests.generated.model.databases import postgres_schema, sqlite_file
 from tests.generated.model.walk import go, tell_stories
 
@@ -15,7 +15,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.generated.model", description=__doc__)
     parser.add_argument("--walks", type=int, default=420)
     parser.add_argument("--steps", type=int, default=60)
-    parser.add_argument("--stories", type=int, default=500, help="of trees and of changes, after the walks")
+    parser.add_argument("--stories", type=int, default=500, help="of each kind, after the walks")
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
     parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")
@@ -38,9 +38,10 @@ def main() -> None:
             )
         tell_stories(range(options.seed, options.seed + options.stories), database)
         tell_stories(range(options.seed, options.seed + options.stories), database, story_of_changes)
+        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_retries)
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
-        f"and {options.stories} stories each of trees and of changes: all as the clauses say"
+        f"and {options.stories} stories each of trees, changes and retries: all as the clauses say"
     )
 
 

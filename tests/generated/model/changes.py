@@ -35,6 +35,8 @@ BETWEEN = (
     *("clock", "encrypt", "rotate", "keyless cancel", "schedule", "park"),
 )
 
+RETRIES = ("retry group", "retry group", "replay", "retry", "repair upwards", "cancel")
+
 OPENINGS = (
     (),
     ("now", "defer", "now", "later", "start now", "gate"),
@@ -93,6 +95,21 @@ def story_of_changes(seed: int, length: int) -> list[Event]:
         return [one for event in story(seed, length // 2) for one in (event, dice.change(moves=0.7))]
     events = [dice.scripted(what) for what in opening]
     return events + [dice.event() for _ in range(length - len(events))]
+
+
+def story_of_retries(seed: int, length: int) -> list[Event]:
+    """Return a story in which several calls of one key fail or are cancelled, and are then retried together."""
+    dice, events = _Dice(seed, ()), []
+    node = Node(name="call", type="function", deduplication_key="d1", group="g1", deduplicate_running=False)
+    call = Event("change", change=Call(node, replace=seed % 2 == 1))
+    while len(events) < length:
+        for _ in range(dice.randint(2, 3)):
+            events += [call, dice.scripted("children")] if dice.random() < 0.7 else [call]
+            events += [call] if dice.random() < 0.3 else []
+            events += map(Event, dice.choices(("raise", "return", "cancel group"), (5, 1, 2), k=4))
+        for what in dice.choices(RETRIES, k=3):
+            events.append(Event(what, dice.choice((0, 4)), way=dice.choice((None, None, ELSEWHERE))))
+    return events
 
 
 class _Dice(Random):

@@ -27,7 +27,7 @@ class ChangingOracle(Oracle):
             # Of the walk's storages, the one without children has no steps either.
             raise RefusedError("NotImplementedError")
         holder = self.items.get(self._holder(node.deduplication_key))
-        if holder and holder.node.type != node.type:
+        if holder and holder.node.type != node.type and not holder.asked_to_stop:
             raise RefusedError("TaskStateError")
         if holder and not holder.has_started:
             self._rewrite(holder, node)
@@ -42,6 +42,7 @@ class ChangingOracle(Oracle):
                 new.status, new.follows = "waiting", holder.id
                 new.wait_behind(older)
             holder = new
+        holder.is_replacing = True
         if max_delay is not None and holder.due is not None:
             holder.due = min(holder.due, holder.place[0] + max_delay)
         return holder.id

@@ -70,6 +70,7 @@ class Item:
         is_unstorable: whether it has failed because the tasks that it would add were refused.
         roots: the tasks at the root of the cascade that ended it; several when they ended together.
         is_confirmed: whether a caller has cancelled it by its id after that cascade.
+        is_replacing: whether a replacing call has given it its arguments.
         is_run: whether a schedule has made it.
         every: the interval of the schedule `node.name`, while this is its planned run.
         written_at: when that planned run was last changed.
@@ -123,6 +124,7 @@ class Item:
     is_unstorable: bool = False
     roots: frozenset[str] = frozenset()
     is_confirmed: bool = False
+    is_replacing: bool = False
     is_run: bool = False
     every: timedelta | None = None
     written_at: datetime | None = None
@@ -182,6 +184,12 @@ class Item:
             self.later += added
         else:
             self.dependencies += added
+
+    def defer(self, ids: Sequence[str]) -> None:
+        """Wait behind some active tasks, if it has yet to start."""
+        if self.status in ("pending", "waiting") and not self.children and set(ids) - set(self.depends_on):
+            self.wait_behind(ids)
+            self.status = "waiting"
 
     @property
     def error_type(self) -> str | None:
@@ -651,6 +659,9 @@ class Oracle:
         for item in chosen:
             if item.id in done and item.node.deduplication_key and self._keeps_children:
                 self._stopping |= {(item.node.deduplication_key, one) for one in self._stopping_below(item)}
+                for child in self._dependents(item.id):
+                    if child.is_owned and child.parent and item.id in child.behind:
+                        child.defer(self._stopping_below(item))
         return done
 
     def _stopping_below(self, item: Item) -> list[str]:
@@ -723,7 +734,7 @@ class Oracle:
             item.written_at = self.now
         return sum(item.is_active for item in items)
 
-    def retry(self, task_id: str, **options: bool) -> str:
+    def retry(self, task_id: str, **options: Any) -> str:
         """S6.7: a task that a caller has cancelled starts at once, and so do the inputs that have its time."""
         item = self._known(task_id)
         is_by_caller = (item.status, item.reason) == ("cancelled", "TaskCancelledError")
@@ -737,7 +748,13 @@ class Oracle:
         return task_id
 
     def _retry(
-        self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
+        self,
+        task_id: str,
+        *,
+        dependents: bool = False,
+        causes: bool = False,
+        fresh: bool = False,
+        without: Collection[str] = (),
     ) -> str:
         """S6.3, S6.7, S6.8, S20.4, S23.6."""
         item = self._known(task_id)
@@ -749,12 +766,14 @@ class Oracle:
             return task_id
         if item.status not in REOPENABLE:
             raise RefusedError("TaskStateError")
+        at_first = self.saved()
         is_strict, causes = causes, causes or bool(item.children)
         if fresh and item.children:
             self._start_afresh(item)
         blockers = self._obstacles(item)
         has_failed_inputs = bool(blockers) and blockers <= item.taken & self.items.keys()
         needed = self._with_causes(item) if causes or has_failed_inputs else {task_id}
+        needed -= set(without)
         left = set(needed)
         while (
             fallen := {
@@ -766,6 +785,7 @@ class Oracle:
             - left
         ):
             left |= fallen
+        left -= set(without)
         is_tree = causes or has_failed_inputs
         before, announced = self.saved(), len(self.events)
         try:
@@ -780,7 +800,58 @@ class Oracle:
             self.go_back(before, announced)
             own = needed | (left & {one.id for one in self._below([self.items[task_id]])})
             self._reopen_all(task_id, own, needed, own)
+        if is_tree or dependents:
+            self._keep_trees_apart(at_first)
         return task_id
+
+    def _keep_trees_apart(self, before: Mapping[str, Item]) -> None:
+        """S23.6: the children that a retry has reopened wait for the earlier work of their parent's key."""
+        touched = [item for item in self.items.values() if item.is_active and item != before.get(item.id)]
+        for item in touched:
+            touched += [self.items[item.parent]] if item.is_owned and item.parent in self.items else []
+        parents = self._in_order({one.id for one in touched if one.children and one.node.deduplication_key})
+        for key in dict.fromkeys(one.node.deduplication_key for one in parents):
+            line = [
+                item
+                for item in self._in_order(self.items)
+                if item.node.deduplication_key == key and (item.is_active or item in parents)
+            ]
+            holder, orphans = [], []
+            for place, item in enumerate(line):
+                is_free = item in parents and item not in self._needed_by(line[:place])
+                parts = self._own_parts(item) if is_free else []
+                for part in parts:
+                    part.defer([one.id for one in holder + orphans])
+                holder, orphans = ([item], []) if item.is_active else (holder, parts or orphans)
+
+    def _needed_by(self, items: Sequence[Item]) -> list[Item]:
+        return self._below(items, lambda one: one.status != "completed", lambda one: one.depends_on)
+
+    def _own_parts(self, parent: Item) -> list[Item]:
+        """Return the active tasks of a tree that nothing outside it depends on."""
+        tree = {one.id for one in self._below([parent])}
+        others = [self.items[one] for one in self.items.keys() - tree - {parent.id}]
+        shared = self._below(
+            [one for one in others if one.status != "completed"],
+            lambda one: one.id in tree and one.status != "completed",
+            lambda one: one.depends_on,
+        )
+        return [one for one in self._in_order(tree) if one.is_active and one not in shared]
+
+    def outdated_calls(self, chosen: Collection[str] = ()) -> set[str]:
+        """S6.16: the ended tasks that a retry of the `chosen` ones leaves alone. All calls differ in their secrets."""
+        calls = [item for item in self._in_order(self.items) if item.is_replacing]
+        replaced = [
+            item
+            for place, item in enumerate(calls, 1)
+            if not item.is_active
+            and any(
+                later.node.deduplication_key == item.node.deduplication_key
+                and (later.status != "cancelled" or later.id in chosen)
+                for later in calls[place:]
+            )
+        ]
+        return {item.id for item in (*replaced, *self._below(replaced)) if item.status in REOPENABLE}
 
     def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], one_tree: Collection[str]) -> None:
         """Reopen each after what it depends on, and refuse if a key is held or a needed task is deleted."""
@@ -862,11 +933,15 @@ class Oracle:
     def replay(self, reason: str, *, dependents: bool) -> tuple[int, int]:
         """S16.10: return how many were replayed and how many refused."""
         replayed, refused = 0, []
-        for task_id in [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]:
-            if _dead_reason(self.items[task_id]) == reason:
+        letters = [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]
+        outdated = self.outdated_calls(letters)
+        for task_id in letters:
+            if task_id in outdated:
+                refused.append(task_id)
+            elif _dead_reason(self.items[task_id]) == reason:
                 before, announced = self.saved(), len(self.events)
                 try:
-                    self.retry(task_id, dependents=dependents)
+                    self.retry(task_id, dependents=dependents, without=outdated)
                     replayed += 1
                 except RefusedError:
                     self.go_back(before, announced)
@@ -883,6 +958,8 @@ class Oracle:
         """S6.6, S23.6: the members, the causes of the parents among them, and what fell with any of these."""
         ended = [item for item in self._in_order(self.items) if item.status in REOPENABLE]
         members = [item for item in ended if item.node.group == group]
+        before, outdated = self.saved(), self.outdated_calls([item.id for item in members])
+        members = [item for item in members if item.id not in outdated]
         causes = set().union(*(self._with_causes(item) for item in members if item.children))
         left = {item.id: item for item in (*members, *self._in_order(causes))}
         level = set(left)
@@ -896,7 +973,8 @@ class Oracle:
                 and not level.isdisjoint(item.depends_on)
             }
             left |= {item.id: item for item in ended if item.id in level}
-        self._reopen_if_possible(left.values())
+        self._reopen_if_possible(item for item in left.values() if item.id not in outdated)
+        self._keep_trees_apart(before)
         return sum(item.status not in REOPENABLE for item in members)
 
     def _reopen_if_possible(self, items: Iterable[Item], one_tree: Collection[str] = ()) -> None:

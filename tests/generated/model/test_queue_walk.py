@@ -9,7 +9,7 @@ import pytest
 from durable_queue import DurableQueue
 from durable_queue.storage import WriteConflictError
 from tests.generated.model import cases
-from tests.generated.model.changes import Call, story_of_changes
+from tests.generated.model.changes import Call, story_of_changes, story_of_retries
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.plans import Node
 from tests.generated.model.sides import Fault
@@ -38,6 +38,17 @@ def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say():
     reached = tell_stories(range(1, 21), draw=story_of_changes)
 
     assert [case for case in cases.ALL if not reached[case]] == []
+
+
+def test_retries_of_one_key_skip_outdated_calls_and_keep_trees_apart():
+    """S6.16, S23.6."""
+    tell_stories(range(1, 9), draw=story_of_retries)
+
+
+@pytest.mark.parametrize("rule", ["outdated._outdated_of", "overlap._line_up"])
+def test_those_stories_notice_a_queue_that_lacks_either_rule(rule):
+    with patch(f"durable_queue._core.{rule}", return_value=()), pytest.raises(AssertionError):
+        tell_stories(range(1, 9), draw=story_of_retries)
 
 
 def test_a_task_does_not_outlast_one_that_fell_in_the_same_cascade():

@@ -49,6 +49,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "heldWithOwner",
             "heldSpawns",
             "runsOnce",
+            "isReplacing",
         ),
     }
 
@@ -81,6 +82,7 @@ def test_the_full_record_has_no_default():
         "held_with_owner",
         "held_spawns",
         "runs_once",
+        "is_replacing",
     ]
 
 

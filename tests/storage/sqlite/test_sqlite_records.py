@@ -31,6 +31,7 @@ FULL = full_task(
     metadata={"ü": "\0"},
     call_form=("", "ü", "**options"),
     **dict.fromkeys(["is_input", "inherits_group", "has_turn_time", "held_with_owner", "runs_once"], True),
+    is_replacing=True,
     **dict.fromkeys(["turn", "behind", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
     payload_facts='{".ü":{"unset":["a"]}}',
     result_facts='{"makers":["load"]}',

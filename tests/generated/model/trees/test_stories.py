@@ -72,6 +72,12 @@ def test_a_release_reaches_what_a_child_has_spawned_before_a_fresh_retry_dropped
     assert not outcome.broken, str(outcome)
 
 
+def test_the_children_of_a_successor_wait_when_a_shared_cause_reopens_both_parents():
+    """S23.6."""
+    outcome = tell(draw_story(720109, has_cleanups=True, has_changes=True), memory)
+    assert not outcome.broken, str(outcome)
+
+
 def test_a_seed_tells_the_same_story_every_time():
     assert tell(draw_story(1), memory) == tell(draw_story(1), memory)
 

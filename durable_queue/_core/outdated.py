@@ -1,0 +1,129 @@
+"""Finds the ended tasks whose retry would put old data over new (S6.16).
+
+A task that `replace=True` has stored is outdated by a later replacing call of its key that has another function or
+other arguments. A cancelled call outdates nothing, unless the same retry reopens it. The tree of an outdated task is
+outdated too.
+
+No storage has an index of the keys of ended tasks. A search therefore reads all later tasks, and remembers its result
+for the rest of the retry.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, NamedTuple
+
+from durable_queue._core.operations import REOPENABLE, size_beside
+from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
+from durable_queue._core.trees import parents_above, walk
+from durable_queue._util.json_text import Unordered
+from durable_queue.storage._ordering import order_key
+from durable_queue.tasks import StoredTask, TaskStatus
+
+
+class _Call(NamedTuple):
+    """What a search keeps of a replacing call. It leaves out the payload, which may be large."""
+
+    place: tuple[Any, ...]
+    id: str
+    digest: int
+    is_cancelled: bool
+    is_chosen: bool
+
+
+class OutdatedSearch:
+    """Tells which tasks are outdated, for one retry or one report.
+
+    Args:
+        tx: where the tasks are read.
+        is_chosen: whether the retry applies to a cancelled task.
+        budget: about how many records may be read. A task counts as current if no newer call was found within it.
+
+    Attributes:
+        cost: how many records have been read.
+    """
+
+    def __init__(
+        self,
+        tx: Transaction,
+        is_chosen: Callable[[StoredTask], bool] = lambda _: False,
+        budget: float = math.inf,
+    ) -> None:
+        self.cost = 0
+        self._tx, self._is_chosen, self._budget = tx, is_chosen, budget
+        self._newer: dict[str, str] = {}
+        self._seen: set[str] = set()
+        # The place from which on all calls have been compared. The empty tuple comes before every place.
+        self._start: tuple[Any, ...] | None = None
+
+    async def among(self, tasks: Collection[StoredTask]) -> dict[str, str]:
+        """Return, by the id of each outdated one of these tasks, the id of the newest call that outdates it."""
+        ended = [task for task in tasks if task.status in REOPENABLE]
+        new = [task for task in ended if task.id not in self._seen]
+        parents = await parents_above(self._tx, new, without=self._seen)
+        self._seen.update(task.id for task in (*new, *parents))
+        self.cost += len(parents) + size_beside(parents)
+        if calls := [task for task in (*new, *parents) if task.is_replacing and task.status.is_terminal]:
+            await self._compare_from(min(calls, key=order_key))
+        for call in calls:
+            if call.id in self._newer:
+                await self._add_tree(call)
+        return {task.id: self._newer[task.id] for task in ended if task.id in self._newer}
+
+    async def _compare_from(self, first: StoredTask) -> None:
+        if self._start is not None and self._start <= order_key(first):
+            return
+        # The second search reads everything, so that there is never a third.
+        after = first if self._start is None else None
+        self._start = () if after is None else order_key(after)
+        by_key: dict[str | None, dict[str, _Call]] = defaultdict(dict)
+
+        def note(tasks: Collection[StoredTask | None]) -> None:
+            for task in tasks:
+                if task and task.is_replacing:
+                    by_key[task.deduplication_key][task.id] = self._call_of(task)
+
+        note([first, *self._tx.records.values()])
+        # The ended tasks come last, so that a task which ends meanwhile is not missed.
+        for status in sorted(TaskStatus, key=lambda status: status.is_terminal):
+            page = await self._tx.page(status, READ_BATCH, after)
+            note(page.tasks)
+            while page.last and await self._spend(len(page.tasks)):
+                page = await self._tx.page(status, READ_BATCH, page.last)
+                note(page.tasks)
+        for calls in by_key.values():
+            self._newer.update(_outdated_of(calls.values()))
+
+    def _call_of(self, task: StoredTask) -> _Call:
+        digest = hash(
+            (task.type, task.payload_version, Unordered(task.payload_text).sorted(), task.payload_facts)
+        )
+        is_cancelled = task.status is TaskStatus.CANCELLED
+        return _Call(order_key(task), task.id, digest, is_cancelled, self._is_chosen(task))
+
+    async def _add_tree(self, call: StoredTask) -> None:
+        async for part in walk(self._tx, [call]):
+            self._newer[part.id] = self._newer[call.id]
+            self.cost += 1
+            if self.cost >= self._budget:
+                return
+
+    async def _spend(self, records: int) -> bool:
+        """Count some records that were read, and return whether more may be read."""
+        self.cost += records
+        await checkpoint()
+        return self.cost < self._budget
+
+
+def _outdated_of(calls: Collection[_Call]) -> Iterator[tuple[str, str]]:
+    """Yield the id of each outdated call of one key, together with the id of the newer call."""
+    # For each digest the newest call that counts. Of any two entries, at least one differs from a given call.
+    newest: dict[int, str] = {}
+    for call in sorted(calls, reverse=True):
+        newer = next((id_ for digest, id_ in newest.items() if digest != call.digest), None)
+        if newer is not None:
+            yield call.id, newer
+        if not call.is_cancelled or (call.is_chosen and newer is None):
+            newest.setdefault(call.digest, call.id)

@@ -1,0 +1,135 @@
+"""The retries of many tasks: `retry_group` and `replay`. They leave outdated calls alone (S6.6, S6.16, S16.10)."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from datetime import datetime
+
+from durable_queue._core.failures import reason_of, status_of
+from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.outdated import OutdatedSearch
+from durable_queue._core.overlap import keep_trees_apart
+from durable_queue._core.reopening import cascaded_from, leaving_out, reopen, reopen_unblocked, with_causes
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
+from durable_queue._core.trees import is_stopping
+from durable_queue.errors import CorruptRecordError, TaskStateError
+from durable_queue.letters import DeadReason, ReplayResult
+from durable_queue.retry import RetryPolicy
+from durable_queue.storage._ordering import order_key
+from durable_queue.tasks import StoredTask
+
+REPLAY_BATCH = 100
+
+MAX_REFUSALS = 100
+"""How many refusals a `ReplayResult` lists, to bound its size."""
+
+_SEARCHED_PER_LETTER = 4
+"""Each batch of a replay repeats the search for newer calls. The batch grows with that search, to keep it linear."""
+
+
+async def reopen_group(
+    tx: Transaction, group: str, *, newer_than: datetime | None, retry_policy: RetryPolicy | None
+) -> tuple[int, list[str]]:
+    """Reopen the failed and cancelled members of a group, and the dependents that ended because of them (S6.6).
+
+    A member that something blocks, or whose key another task holds, stays as it is.
+
+    Args:
+        tx: takes the changes.
+        group: the name of the group.
+        newer_than: leaves out members that ended before this time.
+        retry_policy: a new policy for the members; their own by default.
+
+    Returns:
+        How many members were reopened, and the running ones that were asked to stop. If any, nothing is changed.
+    """
+    members = await tx.group(group)
+    if ending := [task.id for task in members if is_stopping(task)]:
+        return 0, ending
+    chosen = {
+        task.id: changed(task, retry_policy=retry_policy or task.retry_policy)
+        for task in members
+        if task.status in REOPENABLE and (newer_than is None or task.updated_at >= newer_than)
+    }
+    search = OutdatedSearch(tx, lambda task: task.id in chosen)
+    current = leaving_out(chosen, await search.among(chosen.values()))
+    parents = [task for task in current.values() if task.children is not None]
+    needed = current | leaving_out(await with_causes(tx, parents, is_strict=False), current)
+    without = [*needed, *(task.id for task in members)]
+    tasks = needed | await cascaded_from(tx, needed, without=without, with_confirmed=True)
+    mark = len(tx.journal)
+    reopened = await reopen_unblocked(tx, leaving_out(tasks, await search.among(tasks.values())))
+    await keep_trees_apart(tx, mark)
+    return len(chosen.keys() & reopened), []
+
+
+async def replay_batch(
+    tx: Transaction, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
+) -> tuple[ReplayResult, StoredTask | None]:
+    """Reopen the next dead letters of a reason (S16.10); return the new totals and where the batch ended, or None."""
+    search, size = OutdatedSearch(tx, lambda task: reason_of(task) is reason), 0
+    while True:
+        tasks, after = await tx.page(status_of(reason), REPLAY_BATCH, after)
+        letters = [task for task in tasks if reason_of(task) is reason]
+        outdated = await search.among(await within_reach(tx, letters, dependents=dependents))
+        so_far = await _replay(tx, letters, reason, so_far, dependents=dependents, outdated=outdated)
+        size += REPLAY_BATCH
+        if after is None or size * _SEARCHED_PER_LETTER >= search.cost:
+            return so_far, after
+
+
+async def _replay(
+    tx: Transaction,
+    letters: Collection[StoredTask],
+    reason: DeadReason,
+    so_far: ReplayResult,
+    *,
+    dependents: bool,
+    outdated: Mapping[str, str],
+) -> ReplayResult:
+    replayed, refused, refusals = so_far.replayed, so_far.refused, dict(so_far.refusals)
+    for task in letters:
+        # An earlier one of the page may have reopened it as its dependent.
+        if reason_of(tx.records.get(task.id) or task) is reason:
+            mark = len(tx.journal)
+            try:
+                _check_current(task, outdated)
+                await reopen(tx, task.id, retry_policy=None, dependents=dependents, without=outdated)
+            except (TaskStateError, CorruptRecordError) as error:
+                tx.undo(mark)
+                refused += 1
+                if len(refusals) < MAX_REFUSALS:
+                    refusals[task.id] = str(error)
+            else:
+                replayed += 1
+                for earlier in await _passed_letters(tx, mark, task, reason) if refused else ():
+                    if refusals.pop(earlier, None) or refused > len(refusals):
+                        refused -= 1
+    return ReplayResult(replayed=replayed, refused=refused, refusals=refusals)
+
+
+def _check_current(task: StoredTask, outdated: Mapping[str, str]) -> None:
+    if newer := outdated.get(task.id):
+        raise TaskStateError(f"task {task.id!r} is outdated: task {newer!r} has a newer call")
+
+
+async def _passed_letters(tx: Transaction, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:
+    """Return the ids of the dead letters that a replay had passed, and has reopened since a mark of the journal.
+
+    A dependent can come before its dependency in the order: in one graph, or after the clock was set back.
+    """
+    ids = [id_ for id_, task, _, _ in tx.journal[mark:] if task and order_key(task) < order_key(current)]
+    stored = await tx.storage.get_many(ids) if ids else {}
+    return [task.id for task in stored.values() if reason_of(task) is reason]
+
+
+async def within_reach(
+    tx: Transaction, tasks: Collection[StoredTask], *, dependents: bool, causes: bool = False
+) -> list[StoredTask]:
+    """Return some ended tasks, and the others that their retries could reopen."""
+    tops = [task for task in tasks if causes or task.output_ids]
+    needed = await with_causes(tx, tops, is_strict=False)
+    found = {task.id: task for task in tasks} | needed
+    cascaded = await cascaded_from(tx, found if dependents else needed, without=found)
+    return [*found.values(), *cascaded.values()]

@@ -1,0 +1,41 @@
+"""What the commands say about a call that a newer one has replaced."""
+
+import pytest
+
+from tests.command.operate.support import Mail, states, store, task
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.fixture(autouse=True)
+def calls(folder):
+    fields = {"deduplication_key": "k", "is_replacing": True, "group": "g"}
+    store(*(task(name, "failed", payload={"to": name}, **fields) for name in ("old", "new")))
+
+
+@pytest.mark.parametrize("choice", ["--failed", "--group g"])
+def test_a_retry_of_many_says_what_it_skips(cli, choice):
+    """S6.16."""
+    said = cli(f"retry q.db {choice}")
+
+    assert (said.status, said.err, states()) == (0, "", {"old": "failed", "new": "pending"})
+    assert said.out.startswith("skipping 1 outdated task")
+
+
+def test_why_names_the_newer_task_and_advises_only_its_retry(cli):
+    said = " ".join(cli("why q.db old").out.split())
+
+    assert "outdated, because new has a newer call" in said
+    assert "retry" not in said
+    assert cli("why q.db").advice == "retry q.db new"
+
+
+def test_the_command_warns_also_if_another_process_makes_the_retry(cli, service):
+    """S6.17."""
+    service.register(Mail, lambda mail, context: None)
+    service.start()
+
+    said = cli("retry q.db old")
+
+    assert (said.status, "old is outdated" in said.err) == (0, True)
+    assert service.wait("id-old").status.value == "completed"

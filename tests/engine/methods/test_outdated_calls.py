@@ -1,0 +1,194 @@
+"""A retry of many tasks leaves the calls alone that newer ones have replaced."""
+
+import pytest
+
+from durable_queue import DeadReason, Save, TaskFailure, TaskStatus, task
+from durable_queue._operator.change import Change
+from durable_queue._operator.changing import change_many
+from durable_queue._operator.selection import Selection
+from durable_queue.testing import FAKE_START
+from tests.engine.common import atomic_only, counted_calls, memory_only, record_of, statuses
+
+
+class Notes:
+    """A program whose uploads fail until it is online."""
+
+    def __init__(self, make_queue):
+        self.is_online, self.uploaded = False, []
+
+        @task
+        async def log_in() -> None:
+            self._connect()
+
+        @task
+        async def upload(text: str, session: None = None) -> None:
+            self._connect()
+            self.uploaded.append(text)
+
+        @task
+        async def publish(text: str) -> None:
+            return upload.bind(text).output
+
+        @task
+        async def share(text: str) -> None:
+            return upload.bind(text, log_in.bind().options(key="user").output).output
+
+        self.functions = {"upload": upload, "publish": publish, "share": share}
+        self.queue = make_queue(tasks=[log_in, upload, publish, share])
+
+    def _connect(self):
+        if not self.is_online:
+            raise ConnectionError
+
+    async def save(self, text, function="upload", **options):
+        options = {"deduplication_key": "note", "replace": True, "group": "notes"} | options
+        task_id = await self.queue.enqueue(self.functions[function].bind(text), **options)
+        await self.queue.drain()
+        return task_id
+
+    async def go_online(self, retry):
+        self.is_online = True
+        answer = await retry(self.queue)
+        await self.queue.drain()
+        return answer
+
+
+@pytest.fixture
+async def notes(make_queue):
+    notes = Notes(make_queue)
+    await notes.queue.start()
+    return notes
+
+
+def retry_group(queue):
+    return queue.retry_group("notes")
+
+
+def replay(queue):
+    return queue.replay(reason=DeadReason.ATTEMPTS, dependents=True)
+
+
+async def retry_failed(queue):
+    [newest] = await queue.get_tasks(newest_first=True, limit=1)
+    return await change_many(queue, Change("retry"), Selection(TaskStatus.FAILED), newest)
+
+
+each_way = pytest.mark.parametrize("retry", [retry_group, replay, retry_failed])
+
+
+@atomic_only
+@each_way
+@pytest.mark.parametrize("function", ["upload", "publish", "share"])
+async def test_only_the_latest_text_is_uploaded(notes, retry, function, caplog):
+    """S6.16: also if a child does the upload, and if all calls have failed through one shared task."""
+    ids = [await notes.save(text, function) for text in ("b", "buy", "buy milk")]
+    caplog.clear()
+
+    await notes.go_online(retry)
+
+    assert (notes.uploaded, caplog.messages) == (["buy milk"], [])
+    assert await statuses(notes.queue, ids) == ["failed", "failed", "completed"]
+
+
+@memory_only
+@each_way
+@pytest.mark.parametrize(
+    ("first", "later", "status"),
+    [
+        ({}, {"text": "new"}, "failed"),
+        ({}, {"text": "new", "group": "other"}, "failed"),
+        ({}, {"text": "old", "function": "publish"}, "failed"),
+        ({}, {"text": "old"}, "completed"),
+        ({}, {"text": "new", "deduplication_key": "other"}, "completed"),
+        ({}, {"text": "new", "replace": False}, "completed"),
+        ({"replace": False}, {"text": "new"}, "completed"),
+    ],
+)
+async def test_only_a_different_replacing_call_of_the_key_outdates(notes, retry, first, later, status):
+    """S6.16."""
+    old = await notes.save("old", **first)
+    notes.is_online = True
+    await notes.save(**later)
+
+    await notes.go_online(retry)
+
+    assert await statuses(notes.queue, [old]) == [status]
+
+
+@memory_only
+@pytest.mark.parametrize(("retry", "text"), [(retry_group, "new"), (replay, "old"), (retry_failed, "old")])
+async def test_a_cancelled_call_counts_only_if_the_retry_reopens_it(notes, clock, retry, text):
+    """S6.16."""
+    await notes.save("old")
+    await notes.queue.cancel(await notes.save("new", delay=1))
+    clock.advance(1)
+
+    await notes.go_online(retry)
+
+    assert notes.uploaded == [text]
+
+
+@memory_only
+async def test_an_outdated_task_stays_a_dead_letter_and_its_dependent_stays_cancelled(notes):
+    old = await notes.save("old")
+    dependent = await notes.queue.enqueue(notes.functions["upload"].bind("next"), depends_on=[old])
+    new = await notes.save("new")
+
+    result = await notes.go_online(replay)
+
+    assert (result.replayed, result.refused) == (1, 1)
+    assert result.refusals == {old: f"task {old!r} is outdated: task {new!r} has a newer call"}
+    assert [letter.task.id for letter in await notes.queue.dead_letters()] == [old]
+    told = await notes.queue.explain(dependent)
+    assert (told.status, told.retries, told.outdated_by) == (TaskStatus.CANCELLED, (), new)
+
+
+@atomic_only
+async def test_explain_names_the_newest_call_and_advises_no_retry(notes):
+    old, _, new = [await notes.save(text, "publish") for text in "abc"]
+
+    for task_id in old, *(await notes.queue.get_task(old)).children.ids:
+        told = await notes.queue.explain(task_id)
+        assert (told.outdated_by, told.retries) == (new, ())
+        assert f"outdated, because task {new!r} has a newer call" in told.sentence
+    assert (await notes.queue.explain(new)).retries == (new,)
+
+
+@atomic_only
+@pytest.mark.parametrize("function", ["upload", "publish"])
+async def test_a_retry_by_id_works_and_warns_once(notes, caplog, function):
+    """S6.17."""
+    a, b, c = [await notes.save(text, function) for text in "abc"]
+    caplog.clear()
+    await notes.go_online(lambda queue: queue.retry(c))
+    assert caplog.messages == []
+
+    await notes.go_online(lambda queue: queue.retry(a))
+    await notes.go_online(lambda queue: queue.retry(b))
+
+    assert notes.uploaded == ["c", "a", "b"]
+    [message] = caplog.messages
+    assert f"task {a!r} may overwrite the data of the newer task {c!r}" in message
+
+
+@memory_only
+@pytest.mark.slow
+@pytest.mark.parametrize("retry", [retry_group, replay])
+@pytest.mark.parametrize("calls_per_key", [2, 10_000])
+async def test_the_work_of_a_retry_grows_linearly(make_queue, storage, retry, calls_per_key):
+    failure = TaskFailure(error="", error_type="OSError", failed_at=FAKE_START, attempt=1)
+    fields = {"group": "notes", "is_replacing": True, "attempts": 1, "last_failure": failure}
+    queue, costs = make_queue(), []
+    for count in 1000, 4000:
+        records = [
+            record_of(f"t{n}", TaskStatus.FAILED, n, deduplication_key=f"{n // calls_per_key}", **fields)
+            for n in range(count)
+        ]
+        await storage.apply([Save(one) for one in records])
+        with counted_calls() as calls:
+            await retry(queue)
+            costs.append(calls())
+        assert await queue.cancel_group("notes") == max(count // calls_per_key, 1)
+        await queue.purge(statuses=[TaskStatus.FAILED, TaskStatus.CANCELLED])
+
+    assert costs[1] < 5.5 * costs[0]
