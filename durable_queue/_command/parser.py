@@ -311,7 +311,8 @@ class Parser:
         add = self._on_file(
             "purge",
             "delete old tasks that have ended",
-            "Those that an unfinished task needs stay. Old cached results go with the completed tasks.",
+            "Those that an unfinished task needs stay. Old cached results go with the completed tasks, "
+            "also those of cache_by.",
         )
         add(
             "--older-than",
@@ -333,7 +334,8 @@ class Parser:
         add = self._on_file(
             "reencrypt",
             "encrypt all that is stored with the newest key",
-            "It needs all keys in use. Programs without the newest can no longer start or enqueue.",
+            "It needs all keys in use. Programs without the newest can no longer start or enqueue. "
+            "It deletes all cached results, also those of cache_by.",
         )
         add("--compact", action="store_true", help="remove the old texts from the free pages afterwards")
 

@@ -196,6 +196,7 @@ FROM json_array_elements(%(steps)s) AS step
 WHERE (SELECT fence(%(tenure)s) FROM set_config('lock_timeout', %(lock_timeout)s, true))
 """
 
+ANY_ENTRY: Final = "SELECT 1 FROM entries WHERE stored_at <= %(not_after)s ORDER BY stored_at LIMIT 1"
 GET_ENTRIES: Final = """
 SELECT name, text, stored_at FROM entries WHERE name = ANY (ARRAY(SELECT json_array_elements_text(%(names)s)))
 """

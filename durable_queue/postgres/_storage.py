@@ -651,6 +651,10 @@ class PostgresQueueStorage(QueueStorage):
         )
         return {name: CacheEntry(name, text, from_micros(stored_at)) for name, text, stored_at in rows}
 
+    async def _has_entries(self, not_after: datetime) -> bool:
+        connection = self._client().connection
+        return bool(await connection.query("has_entries", queries.ANY_ENTRY, not_after=to_micros(not_after)))
+
     async def purge_entries(self, not_after: datetime, limit: int) -> int:
         """Delete at most `limit` of the entries that were stored by an instant, and return how many."""
         check_limit(limit)

@@ -161,6 +161,10 @@ class QueueFile(Store):
         """Return whether this SQLite is safe for two writers."""
         return self.storage.is_asking_safe
 
+    async def has_entries(self, not_after: datetime) -> bool:
+        """Return whether the cache has an entry that was stored by an instant."""
+        return await self.storage._has_entries(not_after)  # noqa: SLF001 - only the command needs it
+
     async def check_pages(self) -> tuple[list[str], list[str]]:
         """Return the first damage of the file as a problem, and no notes."""
         damage = await self.storage.find_damage()

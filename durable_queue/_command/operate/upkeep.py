@@ -8,10 +8,12 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from durable_queue import DurableQueueError, TaskStatus
-from durable_queue._command.operate.output import Output, describe_counts, describe_size
+from durable_queue._command.operate.output import Output, describe_counts, describe_size, warn
 from durable_queue._command.operate.store import Store
 from durable_queue._operator.display import describe_count, describe_duration, describe_stopped
 from durable_queue._util.storage_faults import describe_failed_write
+
+_RUN_AGAIN = "an equal call then runs again, even with cache_by"
 
 
 async def check(store: Store, options: Namespace, out: Output) -> int:
@@ -93,6 +95,7 @@ async def purge(store: Store, options: Namespace, out: Output) -> int:
     # Pass an instant, because the queue refuses a duration of more than a year.
     now = datetime.now(UTC)
     before = now - min(options.older_than, now - datetime.min.replace(tzinfo=UTC))
+    has_entries = TaskStatus.COMPLETED in statuses and await store.has_entries(before)
     if options.dry_run:
         deleted = await store.queue.preview().purge(statuses=statuses, older_than=before)
     elif not options.compact:
@@ -117,7 +120,10 @@ async def purge(store: Store, options: Namespace, out: Output) -> int:
     }
     out.record({"deleted": deleted, "kept": kept, "dryRun": options.dry_run, **sizes})
     what = describe_count(deleted, f"{' or '.join(map(str, statuses))} {store.noun}")
-    out.say(f"{'would delete' if options.dry_run else 'deleted'} {what}{shrunk}")
+    verb = "would delete" if options.dry_run else "deleted"
+    out.say(f"{verb} {what}{shrunk}")
+    if has_entries:
+        out.say(f"{verb} the cached results of that age; {_RUN_AGAIN}")
     verb = "would keep" if options.dry_run else "kept"
     for word, count in kept.items():
         what = describe_count(count, f"{word} {store.noun}")
@@ -128,7 +134,11 @@ async def purge(store: Store, options: Namespace, out: Output) -> int:
 async def reencrypt(store: Store, options: Namespace, out: Output) -> int:
     """Move all that is stored to the first key."""
     await store.check_reencrypt()
+    has_entries = await store.has_entries(datetime.max.replace(tzinfo=UTC))
     async with store.writing(to_reencrypt=True) as (queue, storage):
+        # Said first, because the entries are gone even if the rest fails.
+        if has_entries:
+            warn(f"reencrypt deletes all cached results; {_RUN_AGAIN}")
         count = await queue.reencrypt()
         out.record({"rewritten": count})
         out.say(f"rewrote {describe_count(count, 'task')}; only the first key is needed from now on")

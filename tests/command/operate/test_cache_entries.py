@@ -2,9 +2,11 @@
 
 import asyncio
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 
+from durable_queue.encryption import new_key
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import PAST, nightly, states, store
@@ -48,6 +50,29 @@ def test_purge_deletes_old_entries_although_no_task_is_old(cli, shared, flags, l
     done = cli(f"purge q.db --older-than 30d --json {flags}")
 
     assert (done.status, done.objects[0]["deleted"], entries()) == (0, 0, left)
+
+
+@pytest.mark.parametrize(
+    ("flags", "verb"),
+    [("30d", "deleted"), ("30d -n", "would delete"), ("36000d", None), ("30d --status failed", None)],
+)
+def test_purge_says_if_it_deletes_entries(cli, flags, verb):
+    """S29.8."""
+    store_entries()
+
+    said = " ".join(cli(f"purge q.db --older-than {flags}").lines[1:])
+
+    line = f"{verb} the cached results of that age; an equal call then runs again, even with cache_by"
+    assert said.split() == (line.split() if verb else [])
+
+
+def test_reencrypt_says_if_it_deletes_entries(cli):
+    """S29.10."""
+    store_entries()
+    Path("key").write_text(new_key())
+
+    assert "cache_by" in cli("reencrypt q.db --key-file key").err
+    assert cli("reencrypt q.db --key-file key").err == ""
 
 
 def test_a_backup_has_the_entries(cli):

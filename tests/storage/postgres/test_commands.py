@@ -17,9 +17,10 @@ import pytest
 from durable_queue import BlockingQueue, TaskStatus
 from durable_queue._command.operate.queue_database import QueueDatabase
 from durable_queue.encryption import new_key
+from durable_queue.storage import CacheEntry, SaveEntry
 from tests.command.operate.conftest import cli as plain_cli  # noqa: F401
 from tests.command.operate.conftest import folder, split  # noqa: F401
-from tests.command.operate.support import Mail, nightly, task
+from tests.command.operate.support import PAST, Mail, nightly, task
 from tests.storage.postgres.operated import closed_port, role, stopped, store  # noqa: F401
 
 READING = ["list", "show upload --payload", "why", "why prune", "graph", "watch --once", "export", "check"]
@@ -102,6 +103,19 @@ def test_changes_without_a_consumer(cli, store):
     assert cli("cancel old").status == 1
     assert cli("purge --older-than 1d --compact").lines[0].startswith("deleted 1 completed task; freed ")
     assert statuses(cli) == {"a": "pending", "b": "cancelled"}
+
+
+def test_purge_says_if_it_deletes_cached_results(cli, open_postgres, role):
+    """S29.8."""
+
+    async def save():
+        async with open_postgres() as storage:
+            await storage.apply([SaveEntry(CacheEntry("old", "1", PAST))])
+
+    asyncio.run(save())
+
+    assert "cache_by" not in cli("purge --older-than 36000d").out
+    assert "cache_by" in cli("purge --older-than 1d --dry-run", role()).out
 
 
 def test_a_consumer_answers_and_carries_out_changes(cli, store, service, role):
