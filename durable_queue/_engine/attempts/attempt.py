@@ -390,7 +390,12 @@ class Attempt:
     async def _tell_cache(self, cached: CachedAttempt, returned: HandlerReturn, outcome: Outcome) -> None:
         if isinstance(outcome, HandedOff) and self._runner is not None and self._runner.watches_hand_offs:
             cached.hand_over()
-        elif self.new_tasks is None:
+        elif self.task.cancel_requested:
+            # Whoever cancels a task expects no result, so a result that is not cached needs no warning.
+            return
+        elif self.new_tasks is not None:
+            cached.warn_of_new_tasks()
+        else:
             await cached.remember(returned, outcome, has_timed_out=Stopped.TIMEOUT in self._stop_reasons)
 
     async def _finish_steps(self) -> None:

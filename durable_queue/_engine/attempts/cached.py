@@ -13,7 +13,7 @@ from typing import Any
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.local import LocalBackend
-from durable_queue._engine.caching.by_value import add_entry, identify
+from durable_queue._engine.caching.by_value import IdentifiedCall, add_entry, identify
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
@@ -114,6 +114,11 @@ class CachedAttempt:
             if self._backend.is_cancel_requested:
                 self.miss.obstacle = HAS_TIMED_OUT if has_timed_out else WAS_STOPPED
             await self._cache.remember(self.miss, returned.for_cache(), outcome)
+
+    def warn_of_new_tasks(self) -> None:
+        """Warn if `cache_by` would have remembered this call, had it not spawned or returned outputs."""
+        if isinstance(self._call, IdentifiedCall):
+            self._cache.by_value.warn_of_new_tasks(self._call.task)
 
     def add_entry(self, tx: Transaction, task: StoredTask) -> None:
         """Have the write that completes a task with `cache_by` store its result."""

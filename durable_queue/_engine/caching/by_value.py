@@ -20,6 +20,7 @@ from durable_queue._caching.entries import Result, UnderEveryKey, entry_name, re
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
+from durable_queue._engine.caching.sentences import HAS_NEW_TASKS
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.json_text import JsonText
@@ -136,16 +137,24 @@ class ByValue:
         self._missed = (calls.keys() - outcomes.keys()) or self._missed
         return [outcomes[task_id] for task_id in takewhile(outcomes.__contains__, calls)]
 
-    async def remember(self, tx: Transaction, task: StoredTask) -> None:
+    async def remember(self, tx: Transaction, task: StoredTask, *, has_new_tasks: bool = False) -> None:
         """Give a task its entry, if a transaction completes it while it has no attempt that knows the name."""
         task_type = self._registry.types.get(task.type)
-        if task_type is None or task_type.cache_by is None or task.status is not TaskStatus.COMPLETED:
+        if task_type is None or task_type.cache_by is None:
+            return
+        if task.status is not TaskStatus.COMPLETED and not has_new_tasks:
             return
         # The work is done, so an input that has been deleted since must not fail the write.
         with suppress(DecryptionError, TaskNotFoundError):
             results = await argument_results(tx, task) if task.takes_outputs else None
-            if call := self._call_or_none(task, results):
+            if (call := self._call_or_none(task, results)) and has_new_tasks:
+                self.warn_of_new_tasks(task)
+            elif call:
                 add_entry(tx, call.name, task)
+
+    def warn_of_new_tasks(self, task: StoredTask) -> None:
+        """Warn that a call gets no entry, because it has spawned or returned outputs."""
+        self._registry.types[task.type].notices.warn(HAS_NEW_TASKS)
 
     async def with_entries(
         self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]

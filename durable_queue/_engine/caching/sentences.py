@@ -173,6 +173,12 @@ FILE_CANNOT_BE_CHECKED = _is_not_stored(
     "a Path among its arguments or in its result cannot be looked at", "check that path and its permissions"
 )
 
+HAS_NEW_TASKS = Notice(
+    "cache: new tasks",
+    "cache_by does not remember a call of {} that spawns a task or returns an output, so an equal call will repeat its "
+    "effect; keep only the effect in this function, and let its caller make the other calls",
+)
+
 
 def settings_have_changed(names: Sequence[str]) -> Notice:
     """For settings that the program has changed while its queue runs."""

@@ -147,8 +147,7 @@ class HandOffs:
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )
-        if new is None:
-            await self._parts.services.cache.by_value.remember(tx, task)
+        await self._parts.services.cache.by_value.remember(tx, task, has_new_tasks=new is not None)
         if task.status.is_terminal:
             await settle(tx, [task])
         return True

@@ -413,7 +413,7 @@ async def test_only_a_plain_return_is_remembered(program, watched, caplog, endin
 @memory_only
 @pytest.mark.parametrize("request_", ["cancel", "hold"])
 async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program, watched, caplog, request_):
-    """S29.7: it may be a part of the result."""
+    """S29.7: it may be a part of the result. A cancel gets no warning."""
 
     async def give_a_part(context):
         try:
@@ -432,7 +432,9 @@ async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program,
     [task] = await program.finish(task_id)
 
     assert (task.result, watched.entries) == ("part", [])
-    assert reasons_in(caplog) == ["the call was asked to stop and may have returned early"]
+    assert reasons_in(caplog) == (
+        [] if request_ == "cancel" else ["the call was asked to stop and may have returned early"]
+    )
 
 
 @memory_only

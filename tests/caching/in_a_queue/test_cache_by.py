@@ -231,20 +231,21 @@ async def test_a_call_that_its_marker_completes_is_remembered(make_queue, start,
 
 
 @pytest.mark.parametrize("how", ["fails", "spawns", "returns an output"])
-async def test_the_other_calls_are_not_remembered(start, how):
-    """S29.22."""
+@pytest.mark.parametrize("value", ["ada", None])
+async def test_the_other_calls_are_not_remembered(start, caplog, how, value):
+    """S29.22: the log warns once if only the new tasks are in the way."""
 
     async def body(context):
         if how == "fails":
             raise ConnectionError
         return context.spawn(same.bind("a")) if how == "spawns" else same.bind("a").output
 
-    send = sender(body)
+    send = sender(body, cache_by=lambda address: value)
 
-    for _ in range(2):
-        await start(send, send.bind("ada"))
+    await start(send, send.bind("ada"), send.bind("ada"))
 
     assert calls == ["ada", "ada"]
+    assert caplog.text.count("cache_by does not remember") == int(how != "fails" and value is not None)
 
 
 # Stored results

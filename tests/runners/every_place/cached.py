@@ -99,7 +99,13 @@ def send_with_wrong_result(calls: str) -> int:
     return "sent"
 
 
+@task(cache_by=lambda calls: calls)
+def send_and_shout(calls: str) -> str:
+    return shout.bind(calls, "sent").output
+
+
 ALL = [
+    send_and_shout,
     send,
     send_with_wrong_result,
     read,

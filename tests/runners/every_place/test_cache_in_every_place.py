@@ -165,6 +165,13 @@ def test_cache_by_skips_a_call_with_the_same_value(program, caplog):
     assert (program.count, caplog.messages) == (1, [])
 
 
+def test_with_cache_by_a_returned_output_gets_a_warning(program, caplog):
+    """S29.22."""
+    program.run(cached.send_and_shout)
+
+    assert caplog.text.count("cache_by does not remember") == 1
+
+
 def test_with_cache_by_a_result_that_cannot_be_stored_warns_of_the_repeat(program):
     """S29.22."""
     failed = program.run(cached.send_with_wrong_result)
