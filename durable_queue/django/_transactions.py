@@ -162,6 +162,8 @@ def enqueue(call: Call[_T], **options: Unpack[EnqueueOptions]) -> TaskId[_T] | N
 def get_queue() -> BlockingQueue:
     """Return the site's queue, for example to cancel, retry or list tasks. Do not start or close it.
 
+    Where a method takes a type, you can give a Django task, as in ``get_tasks(type=welcome)``.
+
     Its methods take no part in Django's transactions. Each test has a new queue, so do not keep it in a global.
 
     Raises:

@@ -13,6 +13,7 @@ import cattrs
 
 from durable_queue._core.failures import no_handler
 from durable_queue._engine.notices import Notices, has_several_forms
+from durable_queue._engine.registry.django_tasks import about_django_task, django_path_of
 from durable_queue._engine.registry.task_type import TaskType, returns_of_maker
 from durable_queue._engine.registry.unknown_types import why_unknown
 from durable_queue._engine.registry.wrappers import WrappedType, type_of_function
@@ -90,6 +91,8 @@ class Registry:
         **options: Any,
     ) -> None:
         """Register a class or a task function, or raise and change nothing; `accept` sees it last and may refuse it."""
+        if path := django_path_of(task_class):
+            raise TypeError(about_django_task(path))
         declaration = declaration_of(task_class)
         if declaration is None and inspect.isroutine(task_class):
             raise TypeError(f"{task_class.__qualname__} is not a task function; write @task above it")
@@ -214,7 +217,7 @@ class Registry:
         return None
 
     def name_of(self, kind: Any) -> str:
-        """Return the type name of a class, a task function or a name.
+        """Return the type name of a class, a task function, a Django task or a name.
 
         Raises:
             UnknownTaskTypeError: it is not registered.
@@ -223,6 +226,9 @@ class Registry:
             if kind not in self.types:
                 raise UnknownTaskTypeError(f"the type {kind!r} is not registered; register it first")
             return kind
+        if path := django_path_of(kind):
+            # The backend registers such a task when it is first enqueued or claimed.
+            return path
         if (found := self._by_source.get(declaration_of(kind) or kind)) is None:
             raise UnknownTaskTypeError(f"{kind.__qualname__} is not registered")
         return found.name

@@ -7,6 +7,7 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
+from durable_queue._engine.registry.django_tasks import about_django_task, django_path_of
 from durable_queue.calls import Call, Declaration, MethodDeclaration, Output, declaration_of
 
 
@@ -26,6 +27,8 @@ def why_unknown(task: Any, registered: Collection[object], type_names: Collectio
         return f"{task.__qualname__} is a class; enqueue an instance of it"
     if declaration_of(task) is not None:
         return f"{task.__name__} is a task function; enqueue a call of it: {task.__name__}.bind(...)"
+    if path := django_path_of(task):
+        return about_django_task(path)
     kind, name = type(task).__qualname__, getattr(type(task), "task_type", None)
     if name is None and type(task).__module__ == "builtins":
         return (
