@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterator
 from functools import partial
 
 from django.conf import settings
 from django.core import checks
-from django.db import connections
 
+import durable_queue
+from durable_queue import DurableQueue, MemoryQueueStorage
 from durable_queue.django._finding import django_tasks
 from durable_queue.django._options import options_of
 from durable_queue.django._schedules import declared_paths, schedule_of
 from durable_queue.django._settings import HOW_TO_CONFIGURE
 from durable_queue.django._site import current_site
+from durable_queue.django._sqlite_checks import check_sqlite
 
 
 def check_is_configured(**_: object) -> Iterator[checks.CheckMessage]:
@@ -33,13 +34,11 @@ def check_site() -> Iterator[checks.CheckMessage]:
         yield from errors
         return
     site = current_site()
-    if site.settings.is_shared_file and not _can_be_shared(site.settings.database):
-        yield checks.Error(
-            "The queue shares Django's SQLite file, and requests would fail with 'database is locked'.",
-            hint='Give the database the OPTIONS {"transaction_mode": "IMMEDIATE", "init_command": '
-            '"PRAGMA journal_mode=WAL"}.',
-            id="durable_queue.E002",
-        )
+    yield from check_sqlite(site)
+    if site.settings.defaults and (errors := _errors_of(_try_defaults, "the defaults in TASKS", "E001")):
+        # Each task would repeat this error.
+        yield from errors
+        return
     for path, task in {task.module_path: task for task in django_tasks if options_of(task.func)}.items():
         yield from _errors_of(partial(site.function_of, task), path, "E003")
     for path in declared_paths():
@@ -54,7 +53,10 @@ def _errors_of(function: Callable[[], object], subject: str, number: str) -> lis
     return []
 
 
-def _can_be_shared(database: str) -> bool:
-    options = connections[database].settings_dict["OPTIONS"]
-    has_wal = re.search(r"journal_mode\W+wal", options.get("init_command", ""), re.IGNORECASE)
-    return bool(has_wal) and str(options.get("transaction_mode")).upper() in ("IMMEDIATE", "EXCLUSIVE")
+@durable_queue.task
+def _any_task() -> None:
+    """Stands for the tasks that will get the defaults. The checks cannot find all of those."""
+
+
+def _try_defaults() -> None:
+    DurableQueue(MemoryQueueStorage()).register(_any_task, **current_site().settings.defaults)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pkgutil import resolve_name
 from types import TracebackType
@@ -24,16 +24,17 @@ from durable_queue import Call, TaskContext, TaskFunction
 from durable_queue.django._finding import find_task
 from durable_queue.django._options import options_of
 from durable_queue.django._results import as_json, result_of
+from durable_queue.django._settings import Settings
 
 raised: dict[str, tuple[Exception, TracebackType | None]] = {}
 """By task id, the error of an attempt in this process, until ``_signals.py`` has seen how the attempt was stored."""
 
 
 def function_for(
-    path: str, task: tasks.Task, alias: str, overrides: dict[str, Any]
+    path: str, task: tasks.Task, settings: Settings, overrides: dict[str, Any]
 ) -> TaskFunction[..., Any, Any]:
     """Return the task function that runs a Django task, with its options and with `overrides` on top of those."""
-    options = options_of(task.func)
+    options = _with_defaults(options_of(task.func), settings.defaults)
     if "type" in options:
         raise InvalidTask(
             f"{path} cannot have type=, because a Django task is stored under its import path; "
@@ -53,8 +54,15 @@ def function_for(
         options["retry_if"] = partial(_may_retry, retry_if)
     options |= {"type": path, **overrides}
     is_here = options.get("run_in", "thread") == "thread"
-    attempt = partial(_handler, path, alias, is_here)
+    attempt = partial(_handler, path, settings.alias, is_here)
     return cast("TaskFunction[..., Any, Any]", durable_queue.task(attempt, **options))
+
+
+def _with_defaults(own: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    if own.keys() & {"retries", "retry_policy"}:
+        # These two exclude each other, so either of them replaces both defaults.
+        return {**defaults, "retries": None, "retry_policy": None, **own}
+    return {**defaults, **own}
 
 
 def bind(function: TaskFunction[..., Any, Any], task: tasks.Task, args: Any, kwargs: Any) -> Call[Any]:

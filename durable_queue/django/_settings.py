@@ -21,6 +21,7 @@ from django.tasks.backends.base import BaseTaskBackend
 from django.tasks.exceptions import InvalidTaskBackend
 
 from durable_queue import BlockingQueue, DurableQueue, QueueStorage
+from durable_queue.submission import RegisterOptions
 from durable_queue.transactional import Enqueuer
 from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 
@@ -35,7 +36,10 @@ _DEFAULTS = {
     "log_tracebacks": True,
 }
 _QUEUE_OPTIONS = inspect.signature(DurableQueue).parameters.keys() - {"storage", "standby", "resolve_type"}
-_STORAGE_OPTIONS = {"database", "path", "shared", "dsn", "schema"}
+_SITE_OPTIONS = {"database", "path", "shared", "dsn", "schema", "defaults", "show_payloads"}
+_ONLY_FOR_ONE_TASK = {"type", "replace", "version", "migrate", "limit_by", "cache", "cache_by"}
+
+DEFAULT_FILE = "queue.sqlite3"
 
 _ONLY_FOR_PSYCOPG = {"context", "cursor_factory", "prepare_threshold"}
 
@@ -71,6 +75,9 @@ class Settings:
         database: the alias of the database whose transactions an enqueue follows.
         is_postgres: whether the queue is in that database, and that is PostgreSQL.
         is_shared_file: whether the queue is in that database, and that is SQLite.
+        has_default_file: whether the queue is in `DEFAULT_FILE` because no option says where it is.
+        defaults: the options of each Django task that does not set them.
+        show_payloads: whether the dashboard shows arguments and results.
         queue_options: the defaults for a site, and over them the queue's arguments in ``OPTIONS``.
 
     Raises:
@@ -91,8 +98,8 @@ class Settings:
                 "the queue needs its app; add 'durable_queue.django' to INSTALLED_APPS"
             )
         given: Mapping[str, Any] = backends[0].options
-        if unknown := given.keys() - _QUEUE_OPTIONS - _STORAGE_OPTIONS:
-            known = ", ".join(sorted(_QUEUE_OPTIONS | _STORAGE_OPTIONS))
+        if unknown := given.keys() - _QUEUE_OPTIONS - _SITE_OPTIONS:
+            known = ", ".join(sorted(_QUEUE_OPTIONS | _SITE_OPTIONS))
             raise ImproperlyConfigured(f"TASKS has the unknown option {min(unknown)!r}; known are {known}")
         self._given = given
         self.alias: str = backends[0].alias
@@ -107,18 +114,29 @@ class Settings:
             raise ImproperlyConfigured("the option 'shared' of TASKS needs a SQLite database, and no 'path'")
         if given.get("dsn") and not self.is_postgres:
             raise ImproperlyConfigured("the option 'dsn' of TASKS needs a PostgreSQL database, and no 'path'")
+        self.has_default_file = not (self.is_postgres or self.is_shared_file or "path" in given)
+        self.defaults = _checked_defaults(given.get("defaults", {}))
+        self.show_payloads = given.get("show_payloads", True)
+        if not isinstance(self.show_payloads, bool):
+            raise ImproperlyConfigured("the option 'show_payloads' of TASKS must be True or False")
 
     def make_storage(self) -> QueueStorage:
         """Return the site's real storage, which is not open yet."""
         if self.is_postgres:
-            from durable_queue.postgres import PostgresQueueStorage
+            try:
+                from durable_queue.postgres import PostgresQueueStorage
+            except ImportError as error:
+                raise ImportError(
+                    f"{error}. That also switches your site from psycopg2 to psycopg 3, which Django prefers. "
+                    "To keep psycopg2, give the queue a file with 'path' in the OPTIONS of TASKS"
+                ) from error
 
             dsn = self._given.get("dsn") or partial(_address_of, self.database)
             return PostgresQueueStorage(dsn, schema=self._given.get("schema", "durable_queue"))
         if self.is_shared_file:
             return SqliteQueueStorage(connections[self.database].settings_dict["NAME"], shared=True)
         # Never relative to the working directory, or a cron job would enqueue into another file than the server reads.
-        path = Path(getattr(settings, "BASE_DIR", ""), self._given.get("path", "queue.sqlite3"))
+        path = Path(getattr(settings, "BASE_DIR", ""), self._given.get("path", DEFAULT_FILE))
         if not path.is_absolute():
             raise ImproperlyConfigured(
                 "the queue needs a file; set BASE_DIR, or give an absolute 'path' in the OPTIONS of TASKS"
@@ -133,6 +151,17 @@ class Settings:
         from durable_queue.postgres import PostgresEnqueuer
 
         return PostgresEnqueuer(connection, queue)
+
+
+def _checked_defaults(defaults: object) -> Mapping[str, Any]:
+    if not isinstance(defaults, Mapping):
+        raise ImproperlyConfigured("the option 'defaults' of TASKS must be a dict, such as {'retries': 3}")
+    known = RegisterOptions.__annotations__.keys() - _ONLY_FOR_ONE_TASK
+    if unknown := defaults.keys() - known:
+        raise ImproperlyConfigured(
+            f"the option 'defaults' of TASKS cannot have {min(unknown)!r}; it takes {', '.join(sorted(known))}"
+        )
+    return defaults
 
 
 def _address_of(database: str) -> str:

@@ -8,12 +8,13 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache, partial, wraps
 from pathlib import Path
 from typing import Any
 
 import django
 from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.base.creation import BaseDatabaseCreation
 from django.tasks import Task
 from django.tasks.exceptions import InvalidTask
 
@@ -21,6 +22,7 @@ from durable_queue import BlockingQueue, DuplicateTaskTypeError, MemoryQueueStor
 from durable_queue.django._connections import Connections
 from durable_queue.django._finding import find_task, own_functions
 from durable_queue.django._options import options_of
+from durable_queue.django._prefix import set_prefix, with_prefix
 from durable_queue.django._running import function_for
 from durable_queue.django._settings import Settings
 
@@ -66,7 +68,7 @@ class Site:
         self._own_registered = 0
 
         options = dict(settings.queue_options)
-        options["middleware"] = [Connections, *options.get("middleware", ())]
+        options["middleware"] = [with_prefix, Connections, *options.get("middleware", ())]
         options["process_initializer"] = partial(_set_up_process, options.get("process_initializer"))
         if self.is_for_test:
             # The tasks of a test share its connection, so they have to take turns.
@@ -74,7 +76,7 @@ class Site:
         self._storage = MemoryQueueStorage() if self.is_for_test else settings.make_storage()
         # In an empty context, or the tasks would inherit the language of the request that has made the queue.
         self.queue = contextvars.Context().run(
-            BlockingQueue, self._storage, standby=True, resolve_type=self._function_at, **options
+            BlockingQueue, self._storage, standby=True, resolve_type=self._resolve, **options
         )
 
     @property
@@ -123,9 +125,14 @@ class Site:
             self._registered.add(path)
         return function
 
+    def _resolve(self, path: str) -> TaskFunction[..., Any, Any] | None:
+        # The queue calls this in a thread of its own, and the task's module may make a URL while it is imported.
+        set_prefix()
+        return self._function_at(path)
+
     def _function_at(self, path: str) -> TaskFunction[..., Any, Any] | None:
         if path not in self._functions and (task := find_task(path)) is not None:
-            self._functions.setdefault(path, function_for(path, task, self.settings.alias, self._overrides))
+            self._functions.setdefault(path, function_for(path, task, self.settings, self._overrides))
         return self._functions.get(path)
 
 
@@ -169,6 +176,22 @@ def prepare_to_fork() -> None:
     """Close the queue if the application has used it at import. SQLite cannot open a file that was open at a fork."""
     if _site is not None and _site.was_opened:
         forget_site()
+
+
+@cache
+def forget_site_after_test_migrations() -> None:
+    """Keep the first test from inheriting the tasks that are enqueued while its database is made."""
+    # `post_migrate` would not do: a later receiver may enqueue, and a test may run a migration to see its tasks.
+    create = BaseDatabaseCreation.create_test_db
+
+    @wraps(create)
+    def create_and_forget(*args: Any, **kwargs: Any) -> Any:
+        name = create(*args, **kwargs)
+        if is_testing():
+            forget_site()
+        return name
+
+    BaseDatabaseCreation.create_test_db = create_and_forget
 
 
 @cache

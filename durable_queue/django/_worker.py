@@ -15,6 +15,7 @@ from contextlib import suppress
 from durable_queue import QueueClosedError, QueueEvent, RunState, StorageError
 from durable_queue.django._connections import Connections
 from durable_queue.django._options import schedules
+from durable_queue.django._prefix import set_prefix
 from durable_queue.django._schedules import store_schedules
 from durable_queue.django._settings import our_backends
 from durable_queue.django._signals import announce, subscribe
@@ -88,6 +89,8 @@ class _WorkerThread:
         self._thread.join(_LAST_SECONDS)
 
     def _run(self) -> None:
+        # This thread imports the views, and calls the receivers of `task_finished`.
+        set_prefix()
         while not self._is_stopping:
             # If the application closes the queue, the site makes a new one.
             self._site = current_site()

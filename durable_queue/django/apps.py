@@ -11,7 +11,12 @@ from durable_queue.django._checks import check_is_configured
 from durable_queue.django._finding import import_tasks_of_apps
 from durable_queue.django._servers import make_reloader_patient
 from durable_queue.django._settings import our_backends
-from durable_queue.django._site import current_site, forget_site, is_testing
+from durable_queue.django._site import (
+    current_site,
+    forget_site,
+    forget_site_after_test_migrations,
+    is_testing,
+)
 
 
 class DurableQueueConfig(AppConfig):  # type: ignore[misc]
@@ -24,6 +29,7 @@ class DurableQueueConfig(AppConfig):  # type: ignore[misc]
         """Find the site's tasks, and take part in its checks and migrations."""
         import_tasks_of_apps()
         make_reloader_patient()
+        forget_site_after_test_migrations()
         checks.register(check_is_configured)
         setting_changed.connect(_follow_setting)
         # Before the migrations, because one of them may enqueue.

@@ -15,6 +15,7 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import path, reverse_lazy
 from django.views.decorators.csrf import csrf_exempt
 
+from durable_queue.django._site import current_site
 from durable_queue.django._transactions import get_queue
 from durable_queue.web import dashboard
 
@@ -22,9 +23,11 @@ _dashboard_of = lru_cache(1)(dashboard)
 
 
 def _show(request: HttpRequest, page: str = "") -> HttpResponse:
-    if not request.user.is_superuser:
+    # The admin does not demand this attribute of a custom user model.
+    if not getattr(request.user, "is_superuser", False):
         raise PermissionDenied("The queue's dashboard is for superusers.")
-    application = _dashboard_of(get_queue(), allow_changes=True, show_payloads=True)
+    show_payloads = current_site().settings.show_payloads
+    application = _dashboard_of(get_queue(), allow_changes=True, show_payloads=show_payloads)
     # Behind a proxy, Django knows the host that the browser has used.
     headers = {name.lower(): value for name, value in request.headers.items()} | {"host": request.get_host()}
     scope = {

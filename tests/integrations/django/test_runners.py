@@ -49,6 +49,45 @@ def test_the_tests_of_a_site_pass_and_leave_the_real_queue_alone(project, comman
     assert project.queue.get_tasks() == before
 
 
+MIGRATION = """
+from django.db import migrations
+from django.db.models.signals import post_migrate
+from shop.jobs import echo
+
+post_migrate.connect(lambda **_: echo.enqueue(), weak=False)
+
+class Migration(migrations.Migration):
+    operations = [migrations.RunPython(lambda *_: echo.enqueue())]
+"""
+FIRST = """
+from django.core.management import call_command
+from django.test import TestCase
+from durable_queue.django import get_queue
+from shop import jobs
+
+class First(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        jobs.add_user.enqueue("ada")
+
+    def test_it(self):
+        assert {one.type for one in get_queue().get_tasks()} == {"shop.jobs.add_user"}
+        call_command("migrate")
+        assert {one.type for one in get_queue().get_tasks()} == {"shop.jobs.add_user", "shop.jobs.echo"}
+"""
+
+
+@pytest.mark.parametrize(
+    "command", ["manage.py test shop.first", "-m pytest --ds mysite.settings shop/first.py"]
+)
+def test_the_first_test_has_only_the_tasks_of_migrations_that_it_runs_itself(project, command):
+    """S31.5."""
+    project.append("shop/migrations/0001_echo.py", MIGRATION)
+    project.append("shop/first.py", FIRST)
+
+    project.python(*command.split())
+
+
 def test_a_script_with_the_argument_test_is_no_test_runner(project):
     project.append("send.py", "import mysite.wsgi, django.test, pytest_django" + EARLY)
     project.python("send.py", "test")

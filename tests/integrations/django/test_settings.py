@@ -1,5 +1,7 @@
 """The system checks, `migrate`, and the options that say where the queue is."""
 
+import json
+
 import pytest
 
 
@@ -25,6 +27,17 @@ def test_a_right_site_passes_its_checks_and_migrate_makes_its_file(project):
         ("OPTIONS['dsn'] = 'dbname=shop'", "E001) the option 'dsn' of TASKS needs"),
         ("OPTIONS.update(shared=True, path='a.db')", "E001) the option 'shared' of TASKS needs"),
         ("TASKS['default']['path'] = 'a.db'", "has the unknown key 'path'"),
+        (
+            "DATABASES['logs'] = DATABASES['default'] | {'OPTIONS': {}}",
+            'to the OPTIONS of DATABASES["logs"]',
+        ),
+        (
+            """
+            DATABASES['default']['ENGINE'] = 'django.db.backends.postgresql'
+            import sys; sys.modules['durable_queue.postgres'] = None
+            """,
+            "switches your site from psycopg2 to psycopg 3",
+        ),
         ("del BASE_DIR", "E001) the queue needs a file"),
         (
             "OPTIONS['shared'] = True; DATABASES['default']['OPTIONS'] = {'transaction_mode': 'IMMEDIATE'}",
@@ -40,6 +53,48 @@ def test_the_checks_find_a_wrong_setting(project, settings, message):
     project.configure(settings)
 
     assert message in project.manage("check", "--fail-level=WARNING", status=1).stderr
+
+
+def test_the_checks_of_sqlite_and_of_the_defaults(project):
+    waits, base = {"transaction_mode": "IMMEDIATE"}, project.folder.as_uri()
+    # The database's NAME and OPTIONS, the backend's OPTIONS, and a part of each message.
+    cases = [
+        ("db.sqlite3", waits, {}, []),
+        ("db.sqlite3", {"transaction_mode": "exclusive"}, {}, []),
+        ("db.sqlite3", {}, {}, ['Add "transaction_mode": "IMMEDIATE"']),
+        ("db.sqlite3", {"transaction_mode": "DEFERRED"}, {"path": "a.db"}, ["W002"]),
+        ("data/db.sqlite3", waits, {}, [f'Add "path": "{project.folder.as_posix()}/data/queue.sqlite3"']),
+        ("../db.sqlite3", {}, {}, ["W002", "W003"]),
+        ("data/db.sqlite3", waits, {"path": "queue.sqlite3"}, []),
+        ("data/db.sqlite3", {}, {"shared": True}, ["E002"]),
+        (f"{base}/db.sqlite3?mode=rwc", waits, {}, []),
+        (f"{base}/data/db.sqlite3?mode=rwc", waits, {}, ["W003"]),
+        (":memory:", {}, {}, []),
+        ("file::memory:?cache=shared", {}, {}, []),
+        ("file:data/db?mode=memory", {}, {}, []),
+        ("file:data/db?mode=ro", {}, {}, []),
+        ("file:data/db?immutable=1", {}, {}, []),
+        ("data/db", {"init_command": "PRAGMA query_only = ON"}, {}, []),
+        (":memory:", {}, {"defaults": {"retries": 3, "run_in": "process"}}, []),
+        (":memory:", {}, {"defaults": {"timeout": -1}}, ["E001) timeout must be"]),
+        (":memory:", {}, {"defaults": {"retry": 3}}, ["cannot have 'retry'"]),
+        (":memory:", {}, {"defaults": {"cache": "arguments"}}, ["cannot have 'cache'"]),
+        (":memory:", {}, {"defaults": 3}, ["must be a dict"]),
+        (":memory:", {}, {"show_payloads": "false"}, ["must be True or False"]),
+    ]
+    done = project.shell(f"""
+        from django.db import connection
+        from django.tasks import default_task_backend
+        from django.test import override_settings
+        for name, of_database, options, _ in {cases}:
+            connection.settings_dict.update(NAME=name, OPTIONS=of_database)
+            with override_settings(TASKS=dict(default=dict(BACKEND="durable_queue.django.Backend", OPTIONS=options))):
+                print(json.dumps(list(map(str, default_task_backend.check()))))
+    """)
+
+    for (*case, parts), messages in zip(cases, map(json.loads, done.stdout.splitlines()), strict=True):
+        assert len(messages) == len(parts), (case, messages)
+        assert all(part in message for part, message in zip(parts, messages, strict=True)), (case, messages)
 
 
 def test_the_checks_name_each_task_with_wrong_options(project):

@@ -21,6 +21,73 @@ def test_a_task_outside_tasks_py_has_its_options(project):
     assert project.queue.get_task(second).status is TaskStatus.PENDING
 
 
+def test_a_shared_limit_and_the_defaults_hold_for_a_task_that_the_worker_has_not_met(project):
+    """S31.3."""
+    project.configure("OPTIONS['defaults'] = {'timeout': 0.01}")
+    project.append("shop/jobs.py", "@task\nasync def sleep(host): await asyncio.sleep(600)")
+    project.append(
+        "shop/tasks.py",
+        """
+        from durable_queue.django import get_queue
+        from shop import jobs
+
+        hourly = durable_queue.RateLimit(1, per=3600)
+        get_queue().add_rate_limit("hosts", hourly, types=[jobs.sleep], key_of=lambda call: call.args[0])
+        """,
+    )
+    first, second, third = project.value("[jobs.sleep.enqueue(host).id for host in 'aab']")
+    with project.serve("run_tasks"):
+        assert {project.outcome(one).last_failure.error_type for one in (first, third)} == {
+            "TaskTimeoutError"
+        }
+
+    assert project.queue.get_task(second).status is TaskStatus.PENDING
+
+
+LINKS = """
+from django.tasks import task
+from django.tasks.signals import task_finished
+from django.urls import get_script_prefix
+from durable_queue import TaskContext
+from shop.jobs import note
+
+AT_IMPORT = get_script_prefix()
+task_finished.connect(lambda **_: note("finished", get_script_prefix()), weak=False)
+
+@task
+def plain():
+    context = TaskContext.current()
+    return [AT_IMPORT, get_script_prefix(), context.call(context.step("link", get_script_prefix))]
+
+@task
+async def awaited():
+    return [get_script_prefix()]
+"""
+OWN_LINKS = """
+from asgiref.sync import sync_to_async
+from django.urls import get_script_prefix
+
+@durable_queue.task
+async def links() -> list[str]:
+    step = durable_queue.TaskContext.current().step
+    return [get_script_prefix(), await step("link", sync_to_async(get_script_prefix))]
+"""
+
+
+def test_the_script_prefix_holds_in_tasks_imports_and_receivers(project):
+    """S31.3."""
+    project.configure("FORCE_SCRIPT_NAME = '/shop'")
+    project.append("shop/links.py", LINKS)
+    project.append("shop/tasks.py", OWN_LINKS)
+    ids = project.shell("""
+        from shop import links
+        print(links.plain.enqueue().id, links.awaited.enqueue().id, enqueue(tasks.links.bind()))
+    """).stdout.split()
+    with project.serve("run_tasks"):
+        assert [set(project.outcome(one).result) for one in ids] == [{"/shop/"}] * 3
+        assert until(lambda: project.lines("finished"))[0] == "/shop/"
+
+
 def test_a_stored_name_leads_only_to_a_django_task(project):
     """S31.3."""
     project.append("shop/broken.py", "import not_installed")

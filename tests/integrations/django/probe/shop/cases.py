@@ -3,6 +3,7 @@
 import os
 import threading
 from datetime import datetime, timedelta
+from types import SimpleNamespace
 from unittest import mock, skipIf
 from wsgiref.util import setup_testing_defaults
 
@@ -19,7 +20,15 @@ from django.utils.safestring import mark_safe
 from freezegun import freeze_time
 from shop import jobs, tasks
 
-from durable_queue import FakeQueueClock, QueueStateError, RunState, TaskCancelledError, TaskTimeoutError
+from durable_queue import (
+    FakeQueueClock,
+    QueueStateError,
+    RetryPolicy,
+    RunState,
+    TaskCancelledError,
+    TaskTimeoutError,
+    UnknownTaskTypeError,
+)
 from durable_queue.django import Backend, enqueue, get_queue, options, run_tasks
 
 
@@ -150,6 +159,25 @@ class Results(SimpleTestCase):
             task_id = enqueue(tasks.count_users_elsewhere.bind())
         self.assertIn("would use the real database", get_queue().get_task(task_id).last_failure.error)
 
+    def test_the_queue_takes_a_django_task_as_a_type(self):
+        self.assertEqual(get_queue().get_tasks(type=jobs.echo), [])
+        get_queue().add_concurrency_limit("one", 1, types=[jobs.echo, tasks.count_users])
+        result = finished(jobs.echo)
+        jobs.hang.enqueue()
+        self.assertEqual(
+            [one.id for one in get_queue().get_tasks(type=jobs.echo.using(priority=1))], [result.id]
+        )
+
+    def test_a_django_task_has_the_defaults_that_it_does_not_set(self):
+        for defaults in {"retries": 1}, {"retry_policy": RetryPolicy.fixed(max_attempts=2, delay=1)}:
+            with with_backend(OPTIONS={"defaults": defaults}):
+                self.assertEqual(finished(jobs.leave, "exit").attempts, 2)
+                self.assertEqual(finished(jobs.sleep_async).attempts, 2)
+                self.assertEqual(finished(jobs.order, failures=9).attempts, 3)
+                self.assertEqual(finished(jobs.fail_once).attempts, 1)
+                own = get_queue().get_task(enqueue(tasks.count_users.bind()))
+                self.assertEqual(own.retry_policy.max_attempts, 1)
+
     def test_no_rate_limit_applies(self):
         self.assertEqual([finished(jobs.fetch, page).status for page in (1, 2)], ["SUCCESSFUL"] * 2)
 
@@ -166,6 +194,14 @@ class Mistakes(TestCase):
         self.assertRaisesMessage(TypeError, "unexpected option 'retry'", options, retry=3)
         self.assertRaisesMessage(TypeError, "write @task first", options(retries=3), jobs.echo)
         self.assertRaisesMessage(ValueError, "give cron= too", options, every=60, timezone="UTC")
+
+    def test_the_queue_says_how_to_enqueue_or_schedule_a_django_task(self):
+        queue, advice = get_queue(), r"is a Django task; .* echo\.enqueue\(.*@options"
+        self.assertRaisesRegex(TypeError, advice, queue.register, jobs.echo)
+        self.assertRaisesRegex(UnknownTaskTypeError, advice, queue.enqueue, jobs.echo)
+        self.assertRaisesRegex(UnknownTaskTypeError, advice, queue.enqueue_all, [jobs.echo])
+        self.assertRaisesRegex(UnknownTaskTypeError, advice, queue.enqueue_chain, [jobs.echo])
+        self.assertRaisesRegex(UnknownTaskTypeError, advice, queue.schedule, "daily", jobs.echo, every=60)
 
     def test_a_second_options_is_refused(self):
         self.assertRaisesMessage(
@@ -303,6 +339,19 @@ class Dashboard(TestCase):
     def test_staff_is_refused(self):
         self.log_in(is_staff=True)
         self.assertEqual(self.client.get("/admin/queue/").status_code, 403)
+
+    def test_a_user_without_is_superuser_is_refused(self):
+        user = SimpleNamespace(is_active=True, is_staff=True)
+        with mock.patch("django.contrib.auth.get_user", return_value=user):
+            self.assertEqual(self.client.get("/admin/queue/").status_code, 403)
+
+    @with_backend(OPTIONS={"show_payloads": False})
+    def test_the_arguments_can_be_hidden(self):
+        self.log_in(is_staff=True, is_superuser=True)
+        result = jobs.echo.enqueue("hunter2")
+        self.assertContains(self.client.get(f"/admin/queue/task?id={result.id}"), "echo")
+        for page in "tasks", f"task?id={result.id}", f"payload?id={result.id}":
+            self.assertNotIn("hunter2", self.client.get(f"/admin/queue/{page}").text)
 
     def test_only_a_post_from_its_own_origin_changes_a_task(self):
         self.client = self.client_class(enforce_csrf_checks=True)

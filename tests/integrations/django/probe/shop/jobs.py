@@ -100,6 +100,12 @@ def retry_by_class():
 
 
 @task
+@options(retries=0)
+def fail_once():
+    raise OutOfStockError
+
+
+@task
 def leave(how):
     if how == "exit":
         sys.exit("enough")
