@@ -1274,7 +1274,7 @@ class DurableQueue:
         Args:
             statuses: the statuses of the tasks to delete: completed, failed or cancelled.
             older_than: deletes only the tasks that ended this long ago, or before this `datetime`. If completed tasks
-                are deleted, the entries of the cache of that age are deleted too.
+                are deleted, the entries of the cache of that age are deleted too, so `cache_by` forgets those calls.
 
         Returns:
             How many tasks were deleted.
@@ -1295,6 +1295,8 @@ class DurableQueue:
         Records that were not encrypted are included. The work is done in batches, and tasks run in between. It is safe
         to kill the program and call this again. From the first batch on, a program without the newest key cannot
         enqueue. The old texts stay in the free pages of a SQLite file until `SqliteQueueStorage.compact`.
+
+        All entries of the cache are deleted, so `cache_by` forgets which calls have completed.
 
         Returns:
             How many tasks were rewritten.
