@@ -38,10 +38,12 @@ def check_sqlite(site: Site) -> Iterator[checks.CheckMessage]:
     if site.settings.has_default_file and not site.is_for_test and (file := _writable_file(database)):
         base = Path(settings.BASE_DIR).resolve()
         if file.parent != base and not (base / DEFAULT_FILE).is_symlink():
+            folder = file.parent.relative_to(base) if file.is_relative_to(base) else file.parent
             yield checks.Warning(
                 f"The database is in {file.parent}, but the queue is in {base}, where a deployment may lose it.",
-                hint=f'Add "path": "{file.with_name(DEFAULT_FILE).as_posix()}" to the OPTIONS of TASKS, and move '
-                f'any {DEFAULT_FILE}* there while the site is stopped. Or keep them with "path": "{DEFAULT_FILE}".',
+                hint=f'Add "path": "{(folder / DEFAULT_FILE).as_posix()}" to the OPTIONS of '
+                f'TASKS["{site.settings.alias}"], and move any {DEFAULT_FILE}* there while the site is stopped. '
+                f'Or keep them with "path": "{DEFAULT_FILE}".',
                 id="durable_queue.W003",
             )
 

@@ -63,7 +63,7 @@ def test_the_checks_of_sqlite_and_of_the_defaults(project):
         ("db.sqlite3", {"transaction_mode": "exclusive"}, {}, []),
         ("db.sqlite3", {}, {}, ['Add "transaction_mode": "IMMEDIATE"']),
         ("db.sqlite3", {"transaction_mode": "DEFERRED"}, {"path": "a.db"}, ["W002"]),
-        ("data/db.sqlite3", waits, {}, [f'Add "path": "{project.folder.as_posix()}/data/queue.sqlite3"']),
+        ("data/db.sqlite3", waits, {}, ['Add "path": "data/queue.sqlite3"']),
         ("../db.sqlite3", {}, {}, ["W002", "W003"]),
         ("data/db.sqlite3", waits, {"path": "queue.sqlite3"}, []),
         ("data/db.sqlite3", {}, {"shared": True}, ["E002"]),
