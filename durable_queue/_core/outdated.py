@@ -55,11 +55,11 @@ class OutdatedSearch:
         self._tx, self._is_chosen, self._budget = tx, is_chosen, budget
         self._newer: dict[str, str] = {}
         self._seen: set[str] = set()
-        # The place from which on all calls have been compared. The empty tuple comes before every place.
-        self._start: tuple[Any, ...] | None = None
+        self._searched_from: StoredTask | None = None
+        self._has_read_all = False
 
     async def among(self, tasks: Collection[StoredTask]) -> dict[str, str]:
-        """Return, by the id of each outdated one of these tasks, the id of the newest call that outdates it."""
+        """Return, by the id of each outdated one of these tasks, the id of the newest call of its key."""
         ended = [task for task in tasks if task.status in REOPENABLE]
         new = [task for task in ended if task.id not in self._seen]
         parents = await parents_above(self._tx, new, without=self._seen)
@@ -73,11 +73,11 @@ class OutdatedSearch:
         return {task.id: self._newer[task.id] for task in ended if task.id in self._newer}
 
     async def _compare_from(self, first: StoredTask) -> None:
-        if self._start is not None and self._start <= order_key(first):
+        if self._has_read_all or (self._searched_from and order_key(self._searched_from) <= order_key(first)):
             return
         # The second search reads everything, so that there is never a third.
-        after = first if self._start is None else None
-        self._start = () if after is None else order_key(after)
+        self._has_read_all = self._searched_from is not None
+        after = self._searched_from = None if self._has_read_all else first
         by_key: dict[str | None, dict[str, _Call]] = defaultdict(dict)
 
         def note(tasks: Collection[StoredTask | None]) -> None:
@@ -118,12 +118,11 @@ class OutdatedSearch:
 
 
 def _outdated_of(calls: Collection[_Call]) -> Iterator[tuple[str, str]]:
-    """Yield the id of each outdated call of one key, together with the id of the newer call."""
-    # For each digest the newest call that counts. Of any two entries, at least one differs from a given call.
-    newest: dict[int, str] = {}
+    """Yield the id of each outdated call of one key, together with the id of the newest call that counts."""
+    newest, later_digests = "", set[int]()
     for call in sorted(calls, reverse=True):
-        newer = next((id_ for digest, id_ in newest.items() if digest != call.digest), None)
-        if newer is not None:
-            yield call.id, newer
-        if not call.is_cancelled or (call.is_chosen and newer is None):
-            newest.setdefault(call.digest, call.id)
+        if is_outdated := any(digest != call.digest for digest in later_digests):
+            yield call.id, newest
+        if not call.is_cancelled or (call.is_chosen and not is_outdated):
+            newest = newest or call.id
+            later_digests.add(call.digest)

@@ -35,6 +35,7 @@ async def keep_trees_apart(tx: Transaction, mark: int) -> None:
 
 async def _line_up(tx: Transaction, line: list[StoredTask], reopened: Collection[str]) -> None:
     """Put each `reopened` tree behind the work before it. The tasks of the `line` have one key."""
+    # Empty, or the last active task so far.
     holder: list[StoredTask] = []
     # A parent that could not have the key stays ended, so the next tree has to wait for its children.
     orphans: list[StoredTask] = []
@@ -55,7 +56,10 @@ async def _line_up(tx: Transaction, line: list[StoredTask], reopened: Collection
             orphans = parts or orphans
         else:
             holder, orphans = [task], []
-        needed.update([one.id async for one in walk(tx, [task], is_newly_needed, lambda one: one.depends_on)])
+        if task is not line[-1]:
+            needed.update(
+                [one.id async for one in walk(tx, [task], is_newly_needed, lambda one: one.depends_on)]
+            )
 
 
 async def _own_parts(tx: Transaction, parent: StoredTask) -> list[StoredTask]:

@@ -240,7 +240,8 @@ def cancelled_at_once(cause_id: str) -> Notice:
     return Notice(
         "cancelled at once",
         f"a new task of {{}} is cancelled at once, because it depends on task {cause_id!r}, which has failed; retry "
-        "that task with dependents=True, or pass on_dependency_failure=DependencyFailurePolicy.RUN to run anyway",
+        "that task with dependents=True. To run despite a failure, use output_or for an output, and "
+        "on_dependency_failure=DependencyFailurePolicy.RUN for depends_on",
     )
 
 
@@ -258,7 +259,8 @@ def earlier_call_goes_on(task_id: str) -> Notice:
     return Notice(
         "earlier call",
         f"the latest call of {{}} is cancelled, but the earlier task {task_id!r} with its deduplication_key waits for "
-        "a retry and will still run; to cancel both, give the calls a group and use cancel_group",
+        "a retry, and will run unless you cancel it too; to cancel both at once, "
+        "give the calls a group and use cancel_group",
     )
 
 

@@ -43,21 +43,26 @@ class Needs:
         return not (is_outdated or task.id in self.unneeded or task.id in self.tolerated)
 
 
-async def needs_of(queue: DurableQueue, tasks: Collection[StoredTask], budget: float = math.inf) -> Needs:
-    """Judge the failed and cancelled ones among some tasks. Each reason may take about `budget` reads."""
+async def needs_of(
+    queue: DurableQueue, tasks: Collection[StoredTask], budget: float = math.inf, *, are_current: bool = False
+) -> Needs:
+    """Judge the failed and cancelled ones among some tasks. Each reason may take about `budget` reads.
+
+    `are_current` says that none of them is outdated, which spares that search.
+    """
     ended = [task for task in tasks if task.status in REOPENABLE]
     reader, search = MeteredReader(queue), OutdatedSearch(reading_transaction(queue), budget=budget)
-    outdated = await search.among(ended)
-    unneeded = await _unneeded_by_row(reader, ended, budget)
+    outdated = {} if are_current else await search.among(ended)
+    unneeded = await _undependencies_of_row(reader, ended, budget)
     return Needs(outdated, unneeded, await _tolerated_among(reader, ended, budget), reader.cost + search.cost)
 
 
 async def outdated_among(queue: DurableQueue, tasks: Collection[StoredTask]) -> dict[str, str]:
-    """Return only `Needs.outdated`."""
+    """Return, by the id of each outdated one of some tasks, the id of the newer call."""
     return await OutdatedSearch(reading_transaction(queue)).among(tasks)
 
 
-async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask], budget: float) -> set[str]:
+async def _undependencies_of_row(reader: MeteredReader, tasks: list[StoredTask], budget: float) -> set[str]:
     """Judge each row of the overview alone, as its button does. Otherwise a doubt about one row would affect all."""
     rows: dict[tuple[str, str] | None, list[StoredTask]] = defaultdict(list)
     for task in tasks:
@@ -80,7 +85,7 @@ async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> s
     seen = {task.id for task in tasks}
     needed = {task.id for task in tasks if not task.is_owned}
     level = seen - needed
-    needed_by: dict[str, set[str]] = defaultdict(set)
+    dependencies_of: dict[str, set[str]] = defaultdict(set)
     for _ in range(MAX_ANCESTORS):
         ids = await records.get_dependent_ids(level) if level else ()
         if not level or len(ids) > len(level) + _MAX_EXTRA_DEPENDENTS:
@@ -90,7 +95,7 @@ async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> s
             break
         dependents = [task for task in found.values() if _may_go_on(task)]
         for task in dependents:
-            needed_by[task.id] |= level.intersection(task.depends_on) - task.added_dependencies
+            dependencies_of[task.id] |= level.intersection(task.depends_on) - task.added_dependencies
         needed.update(task.id for task in dependents if not task.is_owned)
         level = {task.id for task in dependents if task.is_owned} - seen
         seen |= level
@@ -98,7 +103,7 @@ async def unneeded_among(records: Relatives, tasks: Collection[StoredTask]) -> s
     needed |= level
     spreading = list(needed)
     while spreading:
-        reached = needed_by[spreading.pop()] - needed
+        reached = dependencies_of[spreading.pop()] - needed
         needed |= reached
         spreading += reached
     return {task.id for task in tasks} - needed
@@ -117,7 +122,7 @@ async def _tolerated_among(reader: MeteredReader, tasks: Collection[StoredTask],
     A child or an input that has ended because of a task counts too, if its own failure is tolerated.
     """
     # By the id of each task that has dependents, the ids of those that cannot do without it.
-    victims: dict[str, set[str]] = {}
+    blocked_dependents: dict[str, set[str]] = {}
     parts: set[str] = set()
     level, end = {task.id: task for task in tasks}, reader.cost + budget
     seen = set(level)
@@ -130,16 +135,17 @@ async def _tolerated_among(reader: MeteredReader, tasks: Collection[StoredTask],
             defaults = defaults_of(user)
             for task in filter(None, map(level.get, user.depends_on)):
                 if task.id not in defaults:
-                    victims.setdefault(task.id, set()).add(user.id)
+                    blocked_dependents.setdefault(task.id, set()).add(user.id)
                 # The child of another parent only waits for its turn, which excuses no failure.
                 elif not (user.is_owned and task.id in user.behind):
-                    victims.setdefault(task.id, set())
+                    blocked_dependents.setdefault(task.id, set())
         parts.update(one.id for one in dependents if (one.parent_id or one.is_input) and cause_id(one))
         level = {one.id: one for one in dependents if one.id in parts and one.id not in seen}
         seen.update(level)
     tolerated: set[str] = set()
     while (
-        found := {id_ for id_, users in victims.items() if users <= parts and users <= tolerated} - tolerated
+        found := {id_ for id_, users in blocked_dependents.items() if users <= parts and users <= tolerated}
+        - tolerated
     ):
         tolerated |= found
     return tolerated

@@ -99,7 +99,10 @@ async def _warn_of_outdated(store: Store, tasks: Mapping[str, StoredTask]) -> No
     if outdated := await outdated_among(store.queue, tasks.values()):
         old, new = next(iter(outdated.items()))
         names = await store.names([old, new])
-        warn(f"{names[old]} is outdated, so its retry may overwrite the data of the newer {names[new]}")
+        warn(
+            f"{names[old]} is outdated, so its retry may overwrite the data of the newer {names[new]}; "
+            "have the program enqueue the current data again"
+        )
 
 
 async def cancel(store: Store, options: Namespace, out: Output) -> int:

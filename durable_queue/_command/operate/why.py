@@ -376,8 +376,9 @@ class _Examiner:
         store, task, retry = self.store, finding.task, advice.retry
         finding.is_stuck = True
         if advice.is_outdated:
+            finding.add("Delete it no later than the newer task, or it will look current again.")
             return
-        needs = await needs_of(store.queue, [task])
+        needs = await needs_of(store.queue, [task], are_current=True)
         if task.id in needs.tolerated:
             successors = await successors_of(store, task)
             if any(one.status is not TaskStatus.CANCELLED for one in successors):

@@ -71,7 +71,7 @@ from durable_queue._engine.attempts.errors import (
     original_of,
     outcome_without_failure,
     own_kind,
-    with_whole_steps,
+    with_advice_on_steps,
 )
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import LocalBackend, Services
@@ -640,7 +640,7 @@ class Attempt:
         if self._fails_by_stop(error):
             failure = cut_off_failure(self.task, at=self._services.clock.now())
             if self._has_ended_between_steps(error):
-                failure = with_whole_steps(failure)
+                failure = with_advice_on_steps(failure)
             return Failed(failure=failure, duration=self._elapsed())
         if self._stopped_by in (Stopped.GRACE, Stopped.HOLD):
             return Requeued()

@@ -138,7 +138,7 @@ def outcome_without_failure(task: StoredTask, error: BaseException) -> Completed
     )
 
 
-def with_whole_steps(failure: TaskFailure) -> TaskFailure:
+def with_advice_on_steps(failure: TaskFailure) -> TaskFailure:
     """Add the ways out to the failure of a function that a stop has ended between two steps."""
     return attrs.evolve(
         failure,

@@ -16,7 +16,7 @@ from durable_queue._engine.methods.waits import Waits
 from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:
-    from durable_queue._engine.methods.stale_calls import StaleCalls
+    from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ class Target:
         self.parts, self.writer = parts, writer
         self.queries, self.hand_offs, self.waits = queries, hand_offs, waits
         # Made by the first operation that needs it.
-        self.stale_calls: StaleCalls | None = None
+        self.outdated_calls: OutdatedCalls | None = None
 
 
 class Operation(Generic[T]):

@@ -33,8 +33,8 @@ from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
 from durable_queue._engine.methods.operation_base import Operation, Query, Target
+from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.situation import explain_here
-from durable_queue._engine.methods.stale_calls import StaleCalls
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
 from durable_queue.errors import DecryptionError, TaskNotFoundError
@@ -78,7 +78,7 @@ class Cancel(Operation[bool]):
 
         async def decide(tx: Transaction) -> bool:
             answer, cancelled[:] = await cancelling.cancel(tx, self.task_id)
-            await _stale_calls(target).check_cancel(tx, self.task_id)
+            await _outdated_calls(target).check_cancel(tx, self.task_id)
             return answer
 
         return await caller.change(
@@ -113,14 +113,19 @@ class Retry(Operation[str]):
     without: tuple[str, ...] = ()
 
     async def run(self, target: Target, caller: Caller) -> str:
+        suspects: list[StoredTask] = []
+
         async def decide(tx: Transaction) -> str:
             await _refuse_interrupted(target, tx, self.task_id)
             mark = len(tx.journal)
             await self.decide(tx)
-            await _stale_calls(target).check_retry(tx, mark)
+            suspects[:] = await _outdated_calls(target).suspects_in(tx, mark)
             return self.task_id
 
-        return await caller.change(decide, lambda _: self.written(target.parts))
+        await caller.change(decide, lambda _: self.written(target.parts))
+        if suspects:
+            await _outdated_calls(target).check_retry(suspects)
+        return self.task_id
 
     async def decide(self, tx: Transaction) -> str:
         rule = partial(reopening.reopen, without=set(self.without)) if self.keeps_time else reopening.retry
@@ -509,9 +514,9 @@ OPERATIONS: dict[str, type[Operation[Any]]] = {
 """The operations that a request may name."""
 
 
-def _stale_calls(target: Target) -> StaleCalls:
-    target.stale_calls = target.stale_calls or StaleCalls(target.parts)
-    return target.stale_calls
+def _outdated_calls(target: Target) -> OutdatedCalls:
+    target.outdated_calls = target.outdated_calls or OutdatedCalls(target.parts)
+    return target.outdated_calls
 
 
 async def _refuse_interrupted(target: Target, tx: Transaction, task_id: str) -> None:

@@ -1,8 +1,12 @@
 """A retry of many tasks leaves the calls alone that newer ones have replaced."""
 
+import asyncio
+from unittest.mock import patch
+
 import pytest
 
 from durable_queue import DeadReason, Save, TaskFailure, TaskStatus, task
+from durable_queue._core.transaction import Transaction
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import change_many
 from durable_queue._operator.selection import Selection
@@ -145,7 +149,7 @@ async def test_an_outdated_task_stays_a_dead_letter_and_its_dependent_stays_canc
 
 @atomic_only
 async def test_explain_names_the_newest_call_and_advises_no_retry(notes):
-    old, _, new = [await notes.save(text, "publish") for text in "abc"]
+    old, _, new = [await notes.save(text, "publish") for text in "aba"]
 
     for task_id in old, *(await notes.queue.get_task(old)).children.ids:
         told = await notes.queue.explain(task_id)
@@ -171,20 +175,37 @@ async def test_a_retry_by_id_works_and_warns_once(notes, caplog, function):
     assert f"task {a!r} may overwrite the data of the newer task {c!r}" in message
 
 
+def failed_call(number, key):
+    failure = TaskFailure(error="", error_type="OSError", failed_at=FAKE_START, attempt=1)
+    fields = {"group": "notes", "is_replacing": True, "attempts": 1, "last_failure": failure}
+    return record_of(f"t{number}", TaskStatus.FAILED, number, deduplication_key=str(key), **fields)
+
+
+@memory_only
+@pytest.mark.medium
+@pytest.mark.parametrize("at_once", [1, 400])
+async def test_many_retries_by_id_share_a_search_and_still_warn(make_queue, storage, caplog, at_once):
+    """S6.17: only the last of them is outdated."""
+    await storage.apply([Save(failed_call(n, min(n, 399))) for n in range(401)])
+    queue = make_queue()
+
+    with patch.object(Transaction, "page", autospec=True, side_effect=Transaction.page) as page:
+        for start in range(0, 400, at_once):
+            await asyncio.gather(*(queue.retry(f"t{n}") for n in range(start, start + at_once)))
+
+    [message] = caplog.messages
+    assert "task 't399' may overwrite" in message
+    assert page.call_count < 20
+
+
 @memory_only
 @pytest.mark.slow
 @pytest.mark.parametrize("retry", [retry_group, replay])
 @pytest.mark.parametrize("calls_per_key", [2, 10_000])
 async def test_the_work_of_a_retry_grows_linearly(make_queue, storage, retry, calls_per_key):
-    failure = TaskFailure(error="", error_type="OSError", failed_at=FAKE_START, attempt=1)
-    fields = {"group": "notes", "is_replacing": True, "attempts": 1, "last_failure": failure}
     queue, costs = make_queue(), []
     for count in 1000, 4000:
-        records = [
-            record_of(f"t{n}", TaskStatus.FAILED, n, deduplication_key=f"{n // calls_per_key}", **fields)
-            for n in range(count)
-        ]
-        await storage.apply([Save(one) for one in records])
+        await storage.apply([Save(failed_call(n, n // calls_per_key)) for n in range(count)])
         with counted_calls() as calls:
             await retry(queue)
             costs.append(calls())
