@@ -59,8 +59,9 @@ def function_for(
 
 
 def _with_defaults(own: dict[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    if own.keys() & {"retries", "retry_policy"}:
-        # These two exclude each other, so either of them replaces both defaults.
+    # The two options exclude each other, so either replaces both defaults. A retry would also run an interrupted task
+    # again, although its author has ruled that out.
+    if own.keys() & {"retries", "retry_policy"} or own.get("rerun_interrupted") is False:
         return {**defaults, "retries": None, "retry_policy": None, **own}
     return {**defaults, **own}
 

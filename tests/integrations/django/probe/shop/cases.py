@@ -175,6 +175,7 @@ class Results(SimpleTestCase):
                 self.assertEqual(finished(jobs.sleep_async).attempts, 2)
                 self.assertEqual(finished(jobs.order, failures=9).attempts, 3)
                 self.assertEqual(finished(jobs.fail_once).attempts, 1)
+                self.assertEqual(finished(jobs.fail_to_charge).attempts, 1)
                 own = get_queue().get_task(enqueue(tasks.count_users.bind()))
                 self.assertEqual(own.retry_policy.max_attempts, 1)
 

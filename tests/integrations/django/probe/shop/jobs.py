@@ -100,6 +100,12 @@ def retry_by_class():
 
 
 @task
+@options(rerun_interrupted=False)
+def fail_to_charge():
+    raise OutOfStockError
+
+
+@task
 @options(retries=0)
 def fail_once():
     raise OutOfStockError
