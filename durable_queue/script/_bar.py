@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
@@ -20,6 +21,9 @@ _USUAL_SIZE = os.terminal_size((80, 24))
 
 _LINE_ENDS = ("\n", "\x1b[A", "\x1b[2K", "\r\x1b[K")
 """What leaves the cursor on a free line. A task's tqdm draws below our bar and moves up again. Other bars erase."""
+
+_STYLES = re.compile(r"\x1b\[(\?25[hl]|[0-9;]*m)")
+"""The codes that set a colour, or hide or show the cursor. They do not move it."""
 
 _lock = RLock()
 """Held while anything is written to the screen. It is reentrant, because a signal handler may print."""
@@ -131,9 +135,9 @@ class Bar:
                 with self._drawing():
                     self._meter.clear()
                     self._stream.flush()
-            if text:
-                self._is_inside_line = not text.endswith(_LINE_ENDS)
-                self._is_rewound = text.endswith("\r")
+            if plain := _STYLES.sub("", text):
+                self._is_inside_line = not plain.endswith(_LINE_ENDS)
+                self._is_rewound = plain.endswith("\r")
             return stream.write(text)
 
     def _close(self) -> None:

@@ -29,7 +29,13 @@ def test_the_bar_goes_on_after_a_tqdm_that_erases_itself(capsys, monkeypatch, is
 
 @pytest.mark.parametrize(
     ("text", "shown"),
-    [("50%\r\x1b[K", ["0/8", "1/8"]), ("50%\r\x1b[2K", ["0/8", "1/8"]), ("50%\r", ["1/8"]), ("Name: ", [])],
+    [
+        ("50%\r\x1b[K", ["0/8", "1/8"]),
+        ("50%\r\x1b[2K", ["0/8", "1/8"]),
+        ("50%\r", ["1/8"]),
+        ("Name: ", []),
+        ("100%\n\x1b[?25h", ["0/8", "1/8"]),
+    ],
 )
 def test_only_an_open_line_hides_the_bar_and_the_last_count_is_right(capsys, text, shown):
     """S30.9."""
