@@ -1309,9 +1309,13 @@ class DurableQueue:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.methods.operations import Reencrypt
+        from durable_queue._engine.notices import REENCRYPT_FORGETS_CALLS
 
         if self._engine.encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
+        for task_type in self._engine.registry.types.values():
+            if task_type.cache_by is not None:
+                task_type.notices.warn(REENCRYPT_FORGETS_CALLS)
         return await self._call(Reencrypt(self._engine.encrypting.layer.cipher.key_ids[0]))
 
     def preview(self) -> durable_queue.Preview:

@@ -89,9 +89,11 @@ def why_foreign(task: StoredTask) -> str | None:
     )
 
 
-async def mark_returned(tx: Transaction, root_id: str) -> None:
-    """Note on the root that its run has returned, and drop the record, which only an unfinished run needs."""
+async def mark_returned(tx: Transaction, root_id: str, lasting: str | None) -> None:
+    """Note on the root that its run has returned, and replace the record by its `lasting` part."""
     root = await tx.require(root_id)
     metadata = root.metadata | {ENTRY: RETURNED}
     metadata.pop(OWN_METADATA, None)
+    if lasting is not None:
+        metadata[OWN_METADATA] = lasting
     tx.put(changed(root, metadata_text=json_text.encode(metadata, sort_keys=True)))

@@ -88,15 +88,15 @@ def keys_are_given_up(function: str, count: int) -> str:
 def key_was_kept(function: str) -> str:
     """Return the note about a call that has failed with the idempotency key of an earlier run."""
     return visible(
-        f"A call of {function} has failed with the idempotency key of an earlier run, so a service may only have "
-        "repeated its old answer. fresh=True gives all calls new keys; check first that no effect would happen twice."
+        f"A call of {function} has failed with the idempotency key of an earlier run. If a service only repeats an "
+        "old refusal, fresh=True gives all calls new keys; check first that no effect would happen twice."
     )
 
 
 def edit_repeats_calls(function: str) -> str:
     """Return the note about a function with ``cache=True`` that has both failures and results."""
     return visible(
-        f"An edit of {function} repeats all its completed calls too. "
+        f"An edit of {function} repeats all its completed calls too, once a run begins anew. "
         'To keep their results, give it cache="arguments" instead of cache=True.'
     )
 

@@ -89,6 +89,7 @@ class Record:
         functions: those that have finished tasks, by type name.
         files: by path, a digest of the files among the root's arguments, and of the modules that it imports itself.
         carried: None unless it has taken the place of an unfinished run of the same call.
+        with_cache_by: the functions that have had that option, in this run or in an earlier one.
     """
 
     def __init__(self, folder: str, process: str, policies: dict[str, RetryPolicy]) -> None:
@@ -98,6 +99,7 @@ class Record:
         self.functions: dict[str, FunctionRecord] = {}
         self.files: dict[str, str] = {}
         self.carried: Carried | None = None
+        self.with_cache_by: list[str] = []
 
     def to_text(self) -> str:
         """Return the value of the entry."""
@@ -111,8 +113,20 @@ class Record:
             # Release 0.6.0 would ignore the whole record if "carried" had more fields.
             "carried": self.carried and [keys, {name: one[:2] for name, one in forgotten.items()}],
             "by_value": {name: one.by_value for name, one in forgotten.items()},
+            "with_cache_by": self.with_cache_by,
         }
         return json.dumps(data, separators=(",", ":"))
+
+    def lasting_text(self) -> str | None:
+        """Return what remains of the entry after the run has returned, or None."""
+        return json.dumps({"with_cache_by": self.with_cache_by}) if self.with_cache_by else None
+
+
+def with_cache_by_in(root: StoredTask) -> list[str]:
+    """Return `Record.with_cache_by`, also for a run that has returned."""
+    with suppress(KeyError, TypeError, ValueError):
+        return list(json.loads(root.metadata[OWN_METADATA])["with_cache_by"])
+    return []
 
 
 def record_in(root: StoredTask) -> Record | None:
@@ -123,6 +137,7 @@ def record_in(root: StoredTask) -> Record | None:
         record = Record(data["folder"], data["process"], policies)
         record.functions = {name: FunctionRecord(**function) for name, function in data["functions"].items()}
         record.files = data["files"]
+        record.with_cache_by = data.get("with_cache_by", [])
         if carried := data.get("carried"):
             keys, forgotten = carried
             record.carried = Carried(keys, {})

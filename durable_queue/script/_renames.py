@@ -10,17 +10,17 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 _PAGE = 100
 
-_IS_NEW = "{} has cache_by and is new, so it repeats the calls that have completed under another name."
+_IS_NEW = "{} has cache_by and is new, so it knows no call that has completed under another name."
 
 
-def warn_of_renames(queue: BlockingQueue, registry: Registry) -> None:
-    """Warn of each function with `cache_by` that the last run lacks, if a function of that run is gone."""
-    by_value = [one for one in registry.types.values() if one.cache_by is not None]
-    new = [one for one in by_value if not queue.get_tasks(type=one.name, limit=1)]
+def warn_of_renames(queue: BlockingQueue, registry: Registry, names: list[str], root: StoredTask) -> None:
+    """Warn of these new functions with `cache_by`, if a function of the last run is gone. `root` is of that run."""
+    # A run of release 0.6.0 has not recorded its functions with `cache_by`.
+    new = [registry.types[name] for name in names if not queue.get_tasks(type=name, limit=1)]
     if not (new and (gone := _gone_functions(queue, registry))):
         return
-    # The oldest task is the root. If that is gone too, the last run may be that of another script.
-    is_same_script = queue.get_tasks(limit=1)[0].type in registry.types
+    # If the root is gone too, the last run may be that of another script.
+    is_same_script = root.type in registry.types
     for function in new:
         parameters = function.signature.parameters.keys() if function.signature else set()
         similar = [name for name, task in gone.items() if task.payload and task.payload.keys() <= parameters]

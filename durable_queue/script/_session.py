@@ -35,7 +35,7 @@ from durable_queue.script._functions import register_functions
 from durable_queue.script._internals import Internals, ScriptQueue
 from durable_queue.script._messages import Messages, say
 from durable_queue.script._progress import Progress, Tick, showing
-from durable_queue.script._record import Record
+from durable_queue.script._record import Record, with_cache_by_in
 from durable_queue.script._storages import storage_for
 from durable_queue.script._stored_run import StoredRun, has_finished
 from durable_queue.script._waiting import Waiting
@@ -143,12 +143,17 @@ class Session:
         root_type = self._registry.of(call)
         if program.reads_key(root_type.name) and call.enqueue_options.get("idempotency_key") is None:
             root_type.notices.warn(messages.ROOT_KEY_IS_CONSTANT)
-        if any(map(program.has_cache_by, self._registry.types)):
+        # The root is the oldest task.
+        oldest = queue.get_tasks(limit=1)
+        known = set(with_cache_by_in(oldest[0]) if oldest else ())
+        new = set(filter(program.has_cache_by, self._registry.types)) - known
+        if new and oldest:
             from durable_queue.script._renames import warn_of_renames
 
-            warn_of_renames(queue, self._registry)
-        has_returned = self._has_last_run_returned()
+            warn_of_renames(queue, self._registry, sorted(new), oldest[0])
+        has_returned = self._has_last_run_returned(oldest)
         record = program.new_record()
+        record.with_cache_by = sorted(known | new)
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
             if going_on := self._going_on(last, identity, program):
                 return self._go_on(going_on, program, call, progress)
@@ -195,10 +200,9 @@ class Session:
             # The storage's own error advises a standby, which `run` refuses.
             raise self._messages.in_use(self._queue.consumer()) from None
 
-    def _has_last_run_returned(self) -> bool:
-        # The root is the oldest task.
-        oldest = StoredRun(self._queue.get_tasks(limit=1), self._registry)
-        return oldest.root is not None and oldest.unfinished_root is None
+    def _has_last_run_returned(self, oldest: list[StoredTask]) -> bool:
+        run = StoredRun(oldest, self._registry)
+        return run.root is not None and run.unfinished_root is None
 
     def _last_run(self, identity: marks.Identity) -> StoredRun:
         """Return the stored tasks; raise if they are not of a run, or if this call's run has lost its root."""
@@ -307,7 +311,7 @@ class Session:
             self._report(record, program, not_taken_up)
         result = self._queue.result(root_id)
         self._internals.call_before_writes(None)
-        self._internals.write(partial(marks.mark_returned, root_id=root_id))
+        self._internals.write(partial(marks.mark_returned, root_id=root_id, lasting=record.lasting_text()))
         return result
 
     def _report(self, record: Record, program: Program, not_taken_up: Sequence[str]) -> None:

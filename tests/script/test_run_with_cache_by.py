@@ -125,3 +125,10 @@ def test_the_refusal_after_a_rename_names_the_way_out(edited, call):
 
     assert ADVICE in raised.value.__notes__
     assert edited(source.replace("@task(", '@task(type="send", '), call).calls == 1
+
+
+def test_a_function_of_any_earlier_run_is_not_new(edited):
+    """S30.2: two scripts take turns on one file."""
+    sources = [script(["ada"]), renamed(script(["ada"]))] * 2
+
+    assert [len(edited(source).warnings) for source in sources] == [0, 1, 0, 0]

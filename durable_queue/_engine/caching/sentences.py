@@ -176,7 +176,8 @@ FILE_CANNOT_BE_CHECKED = _is_not_stored(
 HAS_NEW_TASKS = Notice(
     "cache: new tasks",
     "cache_by does not remember a call of {} that spawns a task or returns an output, so an equal call will repeat its "
-    "effect; keep only the effect in this function, and let its caller make the other calls",
+    "effect; keep only the effect in this function, and let its caller make the other calls. "
+    "If it has no effect of its own, remove its cache_by",
 )
 
 

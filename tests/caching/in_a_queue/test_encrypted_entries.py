@@ -117,3 +117,18 @@ async def test_the_entry_under_the_first_key_wins():
         await layer.apply([SaveEntry(CacheEntry("name", str(number), datetime.now(UTC)))])
 
     assert [(await layer.get_entries(UnderEveryKey(["name"])))["name"].text for layer in layers] == ["0", "1"]
+
+
+async def test_reencrypt_warns_only_of_a_function_with_cache_by(make, caplog):
+    """S29.10."""
+
+    @task(cache_by=lambda address: address)
+    def send(address: str) -> None: ...
+
+    queue = make(old)
+    queue.register(send)
+
+    await queue.reencrypt()
+
+    [message] = caplog.messages
+    assert "cache_by forgets the completed calls of" in message
