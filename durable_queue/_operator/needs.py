@@ -53,7 +53,7 @@ async def needs_of(
     ended = [task for task in tasks if task.status in REOPENABLE]
     reader, search = MeteredReader(queue), OutdatedSearch(reading_transaction(queue), budget=budget)
     outdated = {} if are_current else await search.among(ended)
-    unneeded = await _undependencies_of_row(reader, ended, budget)
+    unneeded = await _unneeded_by_row(reader, ended, budget)
     return Needs(outdated, unneeded, await _tolerated_among(reader, ended, budget), reader.cost + search.cost)
 
 
@@ -62,7 +62,7 @@ async def outdated_among(queue: DurableQueue, tasks: Collection[StoredTask]) -> 
     return await OutdatedSearch(reading_transaction(queue)).among(tasks)
 
 
-async def _undependencies_of_row(reader: MeteredReader, tasks: list[StoredTask], budget: float) -> set[str]:
+async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask], budget: float) -> set[str]:
     """Judge each row of the overview alone, as its button does. Otherwise a doubt about one row would affect all."""
     rows: dict[tuple[str, str] | None, list[StoredTask]] = defaultdict(list)
     for task in tasks:

@@ -376,7 +376,9 @@ class _Examiner:
         store, task, retry = self.store, finding.task, advice.retry
         finding.is_stuck = True
         if advice.is_outdated:
-            finding.add("Delete it no later than the newer task, or it will look current again.")
+            finding.add(
+                "Delete the old call with its children and dependents before the newer task is purged."
+            )
             return
         needs = await needs_of(store.queue, [task], are_current=True)
         if task.id in needs.tolerated:
