@@ -22,7 +22,7 @@ _USUAL_SIZE = os.terminal_size((80, 24))
 _LINE_ENDS = ("\n", "\x1b[A", "\x1b[2K", "\r\x1b[K")
 """What leaves the cursor on a free line. A task's tqdm draws below our bar and moves up again. Other bars erase."""
 
-_STYLES = re.compile(r"\x1b\[(\?25[hl]|[0-9;]*m)")
+_STYLES = re.compile(r"\x1b\[([?]25[hl]|[0-9;]*m)")
 """The codes that set a colour, or hide or show the cursor. They do not move it."""
 
 _lock = RLock()

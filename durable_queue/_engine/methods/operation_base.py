@@ -5,18 +5,16 @@ They have a module of their own so that a script does not have to load `operatio
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
 from durable_queue._engine.methods.handoffs import HandOffs
+from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.waits import Waits
 from durable_queue.storage import QueueStorage
-
-if TYPE_CHECKING:
-    from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 
 T = TypeVar("T")
 
@@ -29,8 +27,7 @@ class Target:
     ) -> None:
         self.parts, self.writer = parts, writer
         self.queries, self.hand_offs, self.waits = queries, hand_offs, waits
-        # Made by the first operation that needs it.
-        self.outdated_calls: OutdatedCalls | None = None
+        self.outdated_calls = OutdatedCalls(parts)
 
 
 class Operation(Generic[T]):

@@ -33,7 +33,6 @@ from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
 from durable_queue._engine.methods.operation_base import Operation, Query, Target
-from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.situation import explain_here
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
@@ -78,7 +77,7 @@ class Cancel(Operation[bool]):
 
         async def decide(tx: Transaction) -> bool:
             answer, cancelled[:] = await cancelling.cancel(tx, self.task_id)
-            await _outdated_calls(target).check_cancel(tx, self.task_id)
+            await target.outdated_calls.check_cancel(tx, self.task_id)
             return answer
 
         return await caller.change(
@@ -119,12 +118,12 @@ class Retry(Operation[str]):
             await _refuse_interrupted(target, tx, self.task_id)
             mark = len(tx.journal)
             await self.decide(tx)
-            suspects[:] = await _outdated_calls(target).suspects_in(tx, mark)
+            suspects[:] = await target.outdated_calls.suspects_in(tx, mark)
             return self.task_id
 
         await caller.change(decide, lambda _: self.written(target.parts))
         if suspects:
-            await _outdated_calls(target).check_retry(suspects)
+            await target.outdated_calls.check_retry(suspects)
         return self.task_id
 
     async def decide(self, tx: Transaction) -> str:
@@ -512,11 +511,6 @@ OPERATIONS: dict[str, type[Operation[Any]]] = {
     )
 }
 """The operations that a request may name."""
-
-
-def _outdated_calls(target: Target) -> OutdatedCalls:
-    target.outdated_calls = target.outdated_calls or OutdatedCalls(target.parts)
-    return target.outdated_calls
 
 
 async def _refuse_interrupted(target: Target, tx: Transaction, task_id: str) -> None:
