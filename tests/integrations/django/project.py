@@ -141,9 +141,9 @@ class Project:
                 with suppress(ProcessLookupError):
                     os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
-                log = self.log()
+                text = self.log()
                 # The first error may lie far before the end.
-                print(log[:-10_000].partition("Traceback")[2][:10_000], log[-10_000:], sep="\n")
+                print(text[:-10_000].partition("Traceback")[2][:10_000], text[-10_000:], sep="\n")
 
 
 class Server:
