@@ -57,6 +57,7 @@ from durable_queue._engine.methods.register import (
 from durable_queue._engine.methods.register import RunIn as RunIn
 from durable_queue._engine.methods.schedules import schedule_function
 from durable_queue._engine.methods.waits import failed_error
+from durable_queue._engine.registry.django_tasks import DjangoTask
 from durable_queue._engine.registry.migration import Migrate
 from durable_queue._engine.registry.task_type import ErrorGates, TaskType
 from durable_queue._options.enqueue import (
@@ -112,7 +113,7 @@ __all__ = ["DrainResult", "DurableQueue", "RunState"]
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
 _T = TypeVar("_T")
-_Kind: TypeAlias = str | type | TaskFunction[..., Any, Any]
+_Kind: TypeAlias = str | type | TaskFunction[..., Any, Any] | DjangoTask
 
 MAX_SLOTS = 1_000_000
 """The upper bound of `max_concurrent_tasks`."""

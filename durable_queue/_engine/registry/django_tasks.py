@@ -3,7 +3,15 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
+from typing import Any, Protocol
+
+
+class DjangoTask(Protocol):
+    """Describes such a task to type checkers, without an import of Django."""
+
+    @property
+    def module_path(self) -> str:
+        """The import path of its function."""
 
 
 def django_path_of(value: Any) -> str | None:

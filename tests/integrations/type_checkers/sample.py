@@ -299,3 +299,17 @@ async def methods(blocking: BlockingQueue, uploader: Uploader) -> None:
     assert_type(blocking.enqueue(uploader.upload_all.bind(["a"])), TaskId[list[int]])
     assert_type(uploader.size.bind("a").output, int)
     uploader.upload.bind(1)  # error
+
+
+class DjangoTask:
+    """Stands for the class of django-stubs. Django itself has no annotations."""
+
+    @property
+    def module_path(self) -> str:
+        return "shop.tasks.welcome"
+
+
+def django_tasks(blocking: BlockingQueue, welcome: DjangoTask) -> None:
+    blocking.get_tasks(type=welcome)
+    blocking.add_concurrency_limit("mail", 1, types=[welcome])
+    blocking.get_tasks(type=Mail("ada"))  # error
