@@ -137,20 +137,20 @@ class ByValue:
         self._missed = (calls.keys() - outcomes.keys()) or self._missed
         return [outcomes[task_id] for task_id in takewhile(outcomes.__contains__, calls)]
 
-    async def remember(self, tx: Transaction, task: StoredTask, *, has_new_tasks: bool = False) -> None:
+    async def remember(self, tx: Transaction, task: StoredTask) -> None:
         """Give a task its entry, if a transaction completes it while it has no attempt that knows the name."""
+        if task.status is TaskStatus.COMPLETED and (call := await self.call_of_finished(tx, task)):
+            add_entry(tx, call.name, task)
+
+    async def call_of_finished(self, tx: Transaction, task: StoredTask) -> IdentifiedCall | None:
+        """Return the call of a task whose function has ended; None unless `cache_by` gives it a value."""
         task_type = self._registry.types.get(task.type)
         if task_type is None or task_type.cache_by is None:
-            return
-        if task.status is not TaskStatus.COMPLETED and not has_new_tasks:
-            return
+            return None
         # The work is done, so an input that has been deleted since must not fail the write.
         with suppress(DecryptionError, TaskNotFoundError):
-            results = await argument_results(tx, task) if task.takes_outputs else None
-            if (call := self._call_or_none(task, results)) and has_new_tasks:
-                self.warn_of_new_tasks(task)
-            elif call:
-                add_entry(tx, call.name, task)
+            return self._call_or_none(task, await argument_results(tx, task) if task.takes_outputs else None)
+        return None
 
     def warn_of_new_tasks(self, task: StoredTask) -> None:
         """Warn that a call gets no entry, because it has spawned or returned outputs."""

@@ -147,7 +147,11 @@ class HandOffs:
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )
-        await self._parts.services.cache.by_value.remember(tx, task, has_new_tasks=new is not None)
+        by_value = self._parts.services.cache.by_value
+        if new is None:
+            await by_value.remember(tx, task)
+        elif await by_value.call_of_finished(tx, task):
+            by_value.warn_of_new_tasks(task)
         if task.status.is_terminal:
             await settle(tx, [task])
         return True
