@@ -96,9 +96,9 @@ async def read_failures(queue: DurableQueue, budget: int) -> Failures:
             continue
         if failure.cause_task_id is None:
             prospect: Prospect = "retriable" if task.id in needed else "unneeded"
-            alike[
-                "outdated" if task.id in needs.outdated else prospect, task.type, failure.error_type
-            ].append(task)
+            if task.id in needs.outdated:
+                prospect = "outdated"
+            alike[prospect, task.type, failure.error_type].append(task)
         elif (
             is_all
             and failure.cause_task_id not in needed

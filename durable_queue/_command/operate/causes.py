@@ -140,9 +140,8 @@ def by_cause(tasks: Mapping[str, StoredTask], needs: Needs) -> list[list[StoredT
         # After a purge, nothing may lead from the cause to a task that still needs help.
         is_stranded = cause is not None and cause.id in needs.unneeded and not task.is_owned
         if cause is None or not cause.status.is_terminal or is_stranded:
-            kinds[
-                category_of(task) if needs.is_stuck(task) else f"harmlessly {state_of(task)}", task.type
-            ].append(task)
+            category = category_of(task) if needs.is_stuck(task) else f"harmlessly {state_of(task)}"
+            kinds[category, task.type].append(task)
     causes = []
     for key in sorted(
         kinds, key=lambda key: key[0] not in ("held", "parked", "failed", "expired", "ended by a dependency")
