@@ -132,3 +132,21 @@ def test_a_function_of_any_earlier_run_is_not_new(edited):
     sources = [script(["ada"]), renamed(script(["ada"]))] * 2
 
     assert [len(edited(source).warnings) for source in sources] == [0, 1, 0, 0]
+
+
+def test_a_function_that_only_gains_cache_by_is_not_new(edited):
+    """S30.2: also if the same edit removes another function."""
+    edited("""
+@task
+def look_up() -> str:
+    return "ada"
+
+@task
+def send(to: str) -> None: ...
+
+@task
+def f() -> None:
+    return send.bind(look_up.bind().output).output
+""")
+
+    assert edited(script(["bob"])).warnings == []

@@ -3,7 +3,9 @@
 import pytest
 
 from durable_queue import DependencyFailurePolicy, TaskStatus, task
-from tests.engine.common import memory_only, record_of, run_all, statuses
+from tests.engine.common import HOUR, memory_only, record_of, run_all, statuses, tries
+from tests.engine.handlers import fail
+from tests.helpers.support import Work
 
 pytestmark = memory_only
 
@@ -100,6 +102,17 @@ async def test_a_call_that_is_dropped_for_a_much_later_task_gets_one_warning(
         await queue.enqueue(upload.bind("a"), deduplication_key="k", **options)
 
     assert ["is due much later; pass replace=True" in one for one in caplog.messages] == [True] * warnings
+
+
+async def test_a_call_that_is_dropped_for_a_late_retry_gets_no_warning(make_queue, caplog):
+    """S2.19."""
+    queue = make_queue(work=fail)
+    first = await queue.enqueue(Work(1), deduplication_key="k", retry_policy=tries(2, HOUR))
+    await run_all(queue)
+
+    assert await queue.enqueue(Work(1), deduplication_key="k") == first
+
+    assert caplog.messages == []
 
 
 async def test_a_task_that_an_old_failure_cancels_at_once_gets_one_warning(queue, storage, caplog):

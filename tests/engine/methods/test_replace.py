@@ -614,6 +614,20 @@ async def test_a_cancel_warns_only_if_it_leaves_an_earlier_call_to_its_retry(mak
     assert [first in one and "cancel_group" in one for one in caplog.messages] == [True] * (way == "latest")
 
 
+@memory_only
+async def test_a_cancel_of_an_ordinary_successor_gets_no_warning(make_queue, caplog):
+    """S6.17."""
+    queue = make_queue(work=hand_off)
+    first = await queue.enqueue(Work(1), deduplication_key="note", retry_policy=tries(2, HOUR))
+    await run_all(queue)
+    latest = await queue.enqueue(Work(1), deduplication_key="note", deduplicate_running=False)
+    await queue.fail_hand_off(first, OSError(), reference=(await queue.get_task(first)).hand_off_reference)
+
+    await queue.cancel(latest)
+
+    assert (await statuses(queue, [first, latest]), caplog.messages) == (["retryScheduled", "cancelled"], [])
+
+
 @task(cache=True)
 async def annotated(text: str) -> None: ...
 
@@ -638,3 +652,15 @@ async def test_a_cached_function_without_a_result_gets_one_warning(make_queue, c
         await queue.result(await queue.enqueue(function.bind(text), deduplication_key="note", replace=True))
 
     assert ["replace=True" in one for one in caplog.messages] == [True] * warnings
+
+
+@memory_only
+async def test_a_hit_of_an_ordinary_call_gets_no_such_warning(make_queue, caplog):
+    """S6.17."""
+    queue = make_queue(tasks=[unannotated])
+    await queue.start()
+
+    for text in "ABA":
+        await queue.result(await queue.enqueue(unannotated.bind(text), deduplication_key="note"))
+
+    assert caplog.messages == []
