@@ -1209,7 +1209,7 @@ class Oracle:
             )
             or self._judge(self.items)
             or self._cancel_inputs_of_expired(noticed)
-            or self._claim(overlooked)
+            or self._claim(overlooked, after_fault=after_fault)
         ):
             pass
         if self._expire([item for item in self._overdue() if item.id in noticed]):
@@ -1332,7 +1332,7 @@ class Oracle:
         """S23.7."""
         return set() if item.outlasts else item.needed | item.outputs
 
-    def _claim(self, without: Collection[str]) -> bool:
+    def _claim(self, without: Collection[str], *, after_fault: bool) -> bool:
         """S3.1, S3.2, S8.2: the best ready task starts, unless its time is over."""
         ready = [
             item
@@ -1354,6 +1354,9 @@ class Oracle:
             return False
         next_start = next((one for one in self._starts if one not in self.running), None)
         first = min(ready, key=lambda item: (item.id in self._passed_over - {next_start}, _rank(item)))
+        if after_fault and (rival := self._new_rival_of(first, ready)) and rival.id == next_start:
+            # S10.5: the refused write had given it a lower sequence, and that claim has kept its slot.
+            first = rival
         self._passed_over = {
             one
             for one in self._passed_over
@@ -1373,6 +1376,14 @@ class Oracle:
             self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
         return True
+
+    def _new_rival_of(self, first: Item, ready: Collection[Item]) -> Item | None:
+        """S3.1: return the consumer's best task, if it is new and has no fixed order with this one of another queue."""
+        own = min((item for item in ready if not item.is_from_elsewhere), key=_rank, default=None)
+        if own is None or not first.is_from_elsewhere or ("TaskEnqueued", own.id) not in self.events:
+            return None
+        is_tied = (own.node.priority or 0, own.place[0]) == (first.node.priority or 0, first.place[0])
+        return own if is_tied else None
 
     def _lets_another_go_first(self, item: Item) -> bool:
         """S4.10, S7.18, S18.3."""

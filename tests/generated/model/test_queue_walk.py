@@ -11,9 +11,9 @@ from durable_queue.storage import WriteConflictError
 from tests.generated.model import cases
 from tests.generated.model.changes import Call, story_of_changes, story_of_retries
 from tests.generated.model.oracle import Oracle
-from tests.generated.model.plans import Node
-from tests.generated.model.sides import Fault
-from tests.generated.model.stories import Event
+from tests.generated.model.plans import Node, Use
+from tests.generated.model.sides import ELSEWHERE, Fault
+from tests.generated.model.stories import Event, Growth
 from tests.generated.model.walk import HOUR, QueueWalk, go, tell_stories
 
 pytestmark = pytest.mark.slow
@@ -141,3 +141,19 @@ def test_a_schedule_that_is_repeated_with_the_default_priority_writes_nothing():
         assert after == before
     finally:
         walk.teardown()
+
+
+def test_a_child_whose_write_is_repeated_may_start_before_a_task_of_another_queue():
+    """S3.1, S10.5: both are of one instant. The child is numbered again, and its claim keeps the slot."""
+    call = Growth([Node(name="n0", type="function")], asked=("n0",))
+    two_calls = Growth([Node(name=name, type="function") for name in ("n0", "n1")], asked=("n0", "n1"))
+    children = two_calls._replace(asked=(), returned=(Use("n0"), Use("n1")))
+    events = [
+        Event("enqueue", growth=call),
+        Event("enqueue", growth=two_calls, way=ELSEWHERE),
+        Event("raise"),
+        Event("return", growth=children, way=Fault(times=1, after_commit=False)),
+    ]
+
+    # This number gives the queue one slot. The walk compares every step with the oracle.
+    tell_stories([0], draw=lambda number, length: events)
