@@ -46,6 +46,7 @@ class Item:
         behind: the other dependencies that the queue has added.
         follows: the holder of its key that it was stored behind.
         outlasts: the tasks of its tree that it waits for before it ends.
+        excused: the dependencies with its own key that stopped blocking it when it had outlasted its tree.
         held_with_owner: whether its hold is not its own.
         held_spawns: what it has spawned while it was held.
         tolerated: those of them whose failure gives a default.
@@ -96,6 +97,7 @@ class Item:
     behind: frozenset[str] = frozenset()
     follows: str | None = None
     outlasts: frozenset[str] = frozenset()
+    excused: frozenset[str] = frozenset()
     held_with_owner: bool = False
     held_spawns: frozenset[str] = frozenset()
     tolerated: frozenset[str] = frozenset()
@@ -1262,6 +1264,10 @@ class Oracle:
             item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
             if any(self._state(one) in ACTIVE for one in item.outlasts):
                 continue
+            if item.outlasts:
+                key = item.node.deduplication_key
+                same_key = (one.id for one in self.items.values() if one.node.deduplication_key == key)
+                item.excused = frozenset(same_key).intersection(item.depends_on)
             item.outlasts = frozenset()
             verdict = self._verdict(item)
             if verdict != "waits" and item in self._overdue():
@@ -1325,7 +1331,7 @@ class Oracle:
             one for one in item.outputs if self._state(one) == "cancelled" and self.items[one].can_resume
         }
         if item.is_active or item.has_started or item.reason != "DependencyFailedError":
-            ended.discard(item.follows)
+            ended -= {item.follows, *item.excused}
         return ended | (must_exist - self.items.keys())
 
     def _needs(self, item: Item) -> set[str]:

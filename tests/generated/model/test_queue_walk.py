@@ -51,6 +51,11 @@ def test_those_stories_notice_a_queue_that_lacks_either_rule(rule):
         tell_stories(range(1, 9), draw=story_of_retries)
 
 
+def test_a_failed_dependency_with_the_same_key_does_not_block_a_task_that_has_outlasted_its_tree():
+    """S23.4."""
+    tell_stories([838455], draw=story_of_retries)
+
+
 def test_a_task_does_not_outlast_one_that_fell_in_the_same_cascade():
     """S23.4: it would go on waiting for that task after a retry."""
     tell_stories([3781])
