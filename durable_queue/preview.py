@@ -70,7 +70,7 @@ class Preview:
     async def purge(
         self,
         *,
-        statuses: Collection[TaskStatus] = frozenset({TaskStatus.COMPLETED}),
+        statuses: Collection[TaskStatus | str] = frozenset({TaskStatus.COMPLETED}),
         older_than: Duration | datetime | None = None,
     ) -> int:
         """See `DurableQueue.purge`."""

@@ -44,8 +44,8 @@ _encode_fields = json.JSONEncoder(separators=(",", ":"), check_circular=False).e
 _FAILURE_KINDS: dict[str | None, FailureKind] = {kind: kind for kind in get_args(FailureKind)}
 
 
-class TaskStatus(Enum):
-    """The state of a task; the value is the name in canonical JSON."""
+class TaskStatus(Enum):  # noqa: PLW1641 - `__hash__` is a slot
+    """The state of a task. It equals its value, as in ``status == "failed"``, which is its name in canonical JSON."""
 
     PENDING = "pending"
     """The task is ready to start, or is scheduled for a later time."""
@@ -62,8 +62,17 @@ class TaskStatus(Enum):
     CANCELLED = "cancelled"
     """The task was cancelled on request or because of a dependency, or has expired."""
 
-    # Every transaction looks statuses up in dicts and sets, and Enum computes its hash in Python.
-    __hash__ = object.__hash__
+    # Every transaction looks statuses up in dicts and sets. A `__hash__` in Python would add 2 % to the cost of a task,
+    # so each member keeps a built-in method in a slot of that name.
+    __slots__ = ("__hash__",)
+
+    def __init__(self, value: str) -> None:
+        # `conjugate` returns the integer itself, and is cheaper to call than `value.__hash__`.
+        object.__setattr__(self, "__hash__", hash(value).conjugate)
+
+    # A StrEnum would compare like this, but would change the digests of cached functions that use a status.
+    def __eq__(self, other: object) -> bool:
+        return self._value_ == other if isinstance(other, str) else self is other or NotImplemented
 
     def __str__(self) -> str:
         return self.value

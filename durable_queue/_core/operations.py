@@ -14,7 +14,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_kind
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
 from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
 REOPENABLE = frozenset({TaskStatus.FAILED, TaskStatus.CANCELLED})
 
@@ -79,13 +79,13 @@ async def kept_for_groups(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[
     return {task_id: member for task_id, group in keyed if (member := members[group])}
 
 
-def purgeable(statuses: Collection[TaskStatus]) -> list[TaskStatus]:
+def purgeable(statuses: Collection[TaskStatus | str]) -> list[TaskStatus]:
     """Return the statuses of a purge; ValueError unless they are terminal."""
     check_kind(statuses, Collection, "statuses", "a set of TaskStatus")
     for status in statuses:
-        if not isinstance(status, TaskStatus) or not status.is_terminal:
+        if not isinstance(status, TaskStatus | str) or status not in TERMINAL_STATUSES:
             raise ValueError("statuses must be terminal ones: completed, failed, cancelled")
-    return list(statuses)
+    return [TaskStatus(status) for status in statuses]
 
 
 def size_beside(dependents: Iterable[StoredTask]) -> int:

@@ -195,3 +195,18 @@ def test_terminal_statuses_say_so():
         "FAILED",
         "CANCELLED",
     }
+
+
+@pytest.mark.parametrize("status", TaskStatus)
+def test_a_status_equals_its_value_and_is_no_string(status):
+    """S1.2: the cache would give a string another digest."""
+    words = [one.value for one in TaskStatus]
+
+    assert [one for one in [*TaskStatus, *words, status.name, None] if one == status] == [
+        status,
+        status.value,
+    ]
+    assert sum(status != word for word in words) == len(words) - 1
+    assert {status: 1}[status.value] == {status.value: 1}[status]
+    assert not isinstance(status, str)
+    assert pickle.loads(pickle.dumps(status)) is copy.deepcopy(status) is status

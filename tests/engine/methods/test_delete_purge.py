@@ -162,10 +162,18 @@ async def test_purge_refuses_statuses_that_are_not_terminal(queue):
     """S6.4: only terminal statuses can be purged; nothing is deleted when one of them is not."""
     await queue.enqueue(Work())
     await run_all(queue)
-    for status in [*set(TaskStatus) - ALL_ENDED, "completed"]:
+    for status in [*set(TaskStatus) - ALL_ENDED, "pending", "done"]:
         with pytest.raises(ValueError, match="terminal"):
             await queue.purge(statuses=[TaskStatus.COMPLETED, status])
     assert len(await queue.get_tasks()) == 1
+
+
+async def test_purge_takes_the_value_of_a_status(queue):
+    """S6.4."""
+    await queue.enqueue(Work())
+    await run_all(queue)
+    assert await queue.purge(statuses={"failed"}) == 0
+    assert await queue.purge(statuses={"completed"}) == 1
 
 
 async def test_purge_by_age(queue, clock):
