@@ -136,6 +136,9 @@ class Explanation:
         dropped_start: the planned start of a task that the calls in `retries` make due at once; None without one.
         outdated_by: the id of a newer call with `replace=True`, if this task or its cause has ended and is outdated by
             that call; otherwise None. No retry is advised then.
+        short: a text of at most 40 characters for a label, without ids, such as "Failed" or "Retrying in 8 s". Behind
+            an older task of its key, it says what that task waits for. Empty in a pickle of an earlier release.
+            Not compared.
     """
 
     # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
@@ -167,6 +170,7 @@ class Explanation:
     storage_fault: str | None = None
     dropped_start: datetime | None = None
     outdated_by: str | None = None
+    short: str = attrs.field(default="", eq=False, repr=False)
 
     __getstate__ = state_of
     __setstate__ = unpickle

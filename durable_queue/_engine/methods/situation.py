@@ -12,6 +12,7 @@ import attrs
 
 from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
+from durable_queue._core.labels import with_short
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
@@ -21,6 +22,7 @@ from durable_queue._engine.methods.operation_base import Target
 from durable_queue._engine.methods.replies import Reply
 from durable_queue.clock import later
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.health import RunState
 from durable_queue.tasks import StoredTask, TaskFailure
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
@@ -33,15 +35,20 @@ async def explain_with(
     subject: str,
 ) -> _Explained:
     """Return the explanation that the consumer has sent, or else the best one that this queue can give."""
-    if reply.answer is not None:
-        return reply.answer
     parts, why = target.parts, reply.why_unanswered
     # A program that knows no type at all only looks at the file.
     only_reads = parts.storage.consumer_mailbox is not None and not (
         parts.registry.types or parts.status.is_started
     )
-    found = await explain_here(target, rule, subject, is_elsewhere=why is not None or only_reads)
-    return found if why is None else unanswered(found, why, reply.fault)
+    is_elsewhere = why is not None or only_reads
+    found = reply.answer or await explain_here(target, rule, subject, is_elsewhere=is_elsewhere)
+    if why is not None:
+        found = unanswered(found, why, reply.fault)
+    has_consumer = reply.consumer is not None or parts.status.state not in (RunState.IDLE, RunState.STANDBY)
+    label = partial(with_short, now=parts.clock.now(), has_consumer=has_consumer)
+    if isinstance(found, GroupExplanation):
+        return attrs.evolve(found, members=tuple(map(label, found.members)))
+    return label(found)
 
 
 async def explain_here(

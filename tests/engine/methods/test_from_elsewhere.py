@@ -49,6 +49,7 @@ async def test_questions_are_answered_from_the_memory_of_the_consumer(programs, 
     handler.contexts[0].report_progress(0.5, "half")
 
     assert [reason.name for reason in (await programs.answer(other.explain(gated))).reasons] == ["network"]
+    assert (await programs.answer(other.explain(gated))).short == "Waiting for network"
     health = await programs.answer(other.health())
     assert (health.run_state, health.slots_used, health.slots_allowed, health.ready) == (
         RunState.RUNNING,
@@ -77,6 +78,7 @@ async def test_without_an_answer_the_file_alone_speaks(programs):
     )
     assert [reason.kind for reason in explained.reasons] == [ReasonKind.QUEUE_IDLE]
     assert f"the stored state only: the consumer, process {os.getpid()}" in str(explained)
+    assert explained.short == "Waiting to start"
     assert (health.is_storage_only, health.ready, progress, programs.requests()) == (True, 1, {}, [])
 
 

@@ -1,0 +1,83 @@
+"""The wording of `Explanation.short`. The asking queue makes it, because a consumer may be of an earlier release."""
+
+from __future__ import annotations
+
+import math
+from datetime import datetime
+
+import attrs
+
+from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
+from durable_queue.tasks import TaskStatus
+
+_MAX_NAME = 28
+
+_LABELS = {
+    ReasonKind.HELD: "On hold",
+    ReasonKind.PARKED: "Waiting for a program that can run it",
+    ReasonKind.SCHEDULED: "Due in {delay}",
+    ReasonKind.RETRY: "Retrying in {delay}",
+    ReasonKind.POSTPONED: "Postponed for {delay}",
+    ReasonKind.EXPIRED: "Expired",
+    ReasonKind.NO_HANDLER: "Cannot run without a handler",
+    ReasonKind.LIMIT: "Waiting for its turn",
+    ReasonKind.RATE: "Waiting for a rate limit",
+    ReasonKind.GATE: "Waiting for {name}",
+    ReasonKind.SLOTS: "Waiting for its turn",
+    ReasonKind.NEXT: "Starting",
+    ReasonKind.QUEUE_IDLE: "Waiting for the queue to start",
+    ReasonKind.QUEUE_PAUSED: "The queue is paused",
+    ReasonKind.QUEUE_STOPPING: "The queue is stopping",
+    ReasonKind.STORAGE: "The storage is failing",
+}
+
+
+def with_short(task: Explanation, now: datetime, *, has_consumer: bool) -> Explanation:
+    """Return an explanation in which the task and its cause have their labels."""
+    task = attrs.evolve(task, cause=task.cause and with_short(task.cause, now, has_consumer=has_consumer))
+    return attrs.evolve(task, short=_label(task, now, has_consumer=has_consumer))
+
+
+def _label(task: Explanation, now: datetime, *, has_consumer: bool) -> str:
+    if task.status.is_terminal:
+        return task.status.value.capitalize()
+    # Beside a consumer that has not answered, it does not matter that the asking queue is idle.
+    reasons = [one for one in task.reasons if not (has_consumer and one.kind is ReasonKind.QUEUE_IDLE)]
+    if not reasons:
+        return "Waiting to start"
+    reason = _main_reason(reasons)
+    if reason.outage:
+        return "Waiting for the cluster"
+    if reason.kind is ReasonKind.INTERRUPTED and not has_consumer:
+        return "Interrupted"
+    if task.status is TaskStatus.RUNNING:
+        return "Cancelling" if task.cancel_requested else "Running"
+    if reason.kind is ReasonKind.DEPENDENCY:
+        return _dependency_label(reason, task.cause)
+    name = reason.name or ""
+    name = name if len(name) <= _MAX_NAME else f"{name[: _MAX_NAME - 3]}..."
+    return _LABELS[reason.kind].format(name=name, delay=reason.until and _delay(reason.until, now))
+
+
+def _main_reason(reasons: list[ExplanationReason]) -> ExplanationReason:
+    first, *others = reasons
+    if first.kind is ReasonKind.RETRY:
+        # Promise no retry that a gate or a stopped queue would prevent. A limit is likely to be free by then.
+        return next((one for one in others if one.kind is not ReasonKind.LIMIT), first)
+    return next((one for one in others if one.kind is ReasonKind.HELD), first)
+
+
+def _dependency_label(reason: ExplanationReason, cause: Explanation | None) -> str:
+    if reason.is_for_turn and cause:
+        is_waiting = cause.can_run and cause.status is not TaskStatus.RUNNING
+        return cause.short if is_waiting else "Waiting for an earlier task"
+    return "Waiting for other tasks"
+
+
+def _delay(until: datetime, now: datetime) -> str:
+    # The time may have come since the consumer answered.
+    seconds = max(1, math.ceil((until - now).total_seconds()))
+    for unit, length in (("days", 86400), ("h", 3600), ("min", 60)):
+        if seconds >= 1.5 * length:
+            return f"{round(seconds / length):,} {unit}"
+    return f"{seconds} s"
