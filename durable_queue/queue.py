@@ -8,6 +8,8 @@ Annotations name such classes through the package, which loads them when `typing
 
 from __future__ import annotations
 
+import inspect
+import os
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -19,7 +21,7 @@ from collections.abc import (
     Sequence,
 )
 from datetime import UTC, datetime, timedelta
-from functools import partial
+from functools import partial, wraps
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, overload
 
@@ -68,6 +70,7 @@ from durable_queue._options.enqueue import (
     wants_to_replace,
 )
 from durable_queue._options.register import FIRST_VERSION
+from durable_queue._own_storage import OwnStorage
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -81,7 +84,7 @@ from durable_queue._util.checks import (
     instant_before,
 )
 from durable_queue._util.facts import facts_text
-from durable_queue._util.frames import public_coroutines_without_our_frames, without_our_frames
+from durable_queue._util.frames import strip_our_frames, without_our_frames
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, TimerHandle
 from durable_queue.errors import (
@@ -113,6 +116,7 @@ __all__ = ["DrainResult", "DurableQueue", "RunState"]
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
 _T = TypeVar("_T")
+_Class = TypeVar("_Class", bound=type)
 _Kind: TypeAlias = str | type | TaskFunction[..., Any, Any] | DjangoTask
 
 MAX_SLOTS = 1_000_000
@@ -124,12 +128,34 @@ MAX_FAILURE_HISTORY = 100
 _NEVER = datetime.max.replace(tzinfo=UTC)
 
 
-@public_coroutines_without_our_frames
+def _guard_public_coroutines(kind: _Class) -> _Class:
+    """Have each public coroutine method open the queue's own storage, and raise its errors without our frames."""
+
+    def guarded(method: Callable[..., Awaitable[Any]], *, opens: bool) -> Callable[..., Awaitable[Any]]:
+        @wraps(method)
+        async def guard(self: DurableQueue, *args: Any, **options: Any) -> Any:
+            try:
+                if self._own_storage is not None and opens:
+                    await self._open_own_storage()
+                return await method(self, *args, **options)
+            except Exception as error:
+                strip_our_frames(error)
+                raise
+
+        return guard
+
+    for name, method in list(vars(kind).items()):
+        if not name.startswith("_") and inspect.iscoroutinefunction(method):
+            setattr(kind, name, guarded(method, opens=name not in ("start", "stop", "close")))
+    return kind
+
+
+@_guard_public_coroutines
 class DurableQueue:
     """A persistent queue of tasks with dependencies, for programs that use asyncio.
 
-    ``async with`` starts the queue and closes it. Open the storage first, and close it afterwards. Most programs need
-    only the options `tasks` and `max_concurrent_tasks`.
+    ``async with`` starts the queue and closes it. Most programs need only the options `tasks` and
+    `max_concurrent_tasks`.
 
     The queue belongs to the event loop that first uses it, until it is stopped. A call from another loop raises
     `QueueStateError`. From another thread, use `asyncio.run_coroutine_threadsafe`.
@@ -139,9 +165,12 @@ class DurableQueue:
     `explain`, `health` and `progress` also ask the consumer.
 
     Args:
-        storage: where the tasks are stored.
+        storage: the path of a SQLite file, a ``postgresql://`` address, or a storage object. The queue opens a path or
+            an address at its first call, and closes it at the end. Open and close a storage object yourself.
         tasks: the task functions, or a module that has them. A module stands for the task functions that it defines or
             imports, and may also be an item of the list.
+        start: whether the ``with`` statement starts the queue. Pass False if the program only enqueues or reads, or
+            calls `start` later. Making a queue never starts it.
         max_concurrent_tasks: how many tasks run at once. With an `AdaptiveConcurrency`, the queue chooses the number.
             `set_max_concurrent_tasks` changes it later.
         max_tasks_per_process: after how many attempts a process of ``run_in="process"`` is replaced by a new one. Use
@@ -191,9 +220,11 @@ class DurableQueue:
         ValueError: an argument has an impossible value.
     """
 
+    _own_storage: OwnStorage | None = None
+
     def __init__(
         self,
-        storage: QueueStorage,
+        storage: QueueStorage | str | os.PathLike[str],
         *,
         # mypy takes a list of different functions for a list of objects.
         tasks: Iterable[object] | ModuleType = (),
@@ -218,7 +249,11 @@ class DurableQueue:
         max_tasks_per_process: int | None = None,
         process_initializer: Callable[[], object] | None = None,
         resolve_type: Callable[[str], TaskFunction[..., Any, Any] | None] | None = None,
+        start: bool = True,
     ) -> None:
+        if not isinstance(storage, QueueStorage):
+            self._own_storage = OwnStorage(storage)
+            storage = self._own_storage.storage
         check_storage(storage)
         check_kind(clock, QueueClock, "clock", "a QueueClock")
         check_kind(converter, cattrs.BaseConverter, "converter", "a cattrs converter")
@@ -242,6 +277,7 @@ class DurableQueue:
         check_kind(rerun_interrupted, bool, "rerun_interrupted", "a bool")
         check_kind(log_tracebacks, bool, "log_tracebacks", "a bool")
         check_kind(standby, bool, "standby", "a bool")
+        check_kind(start, bool, "start", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         options = Options(
             retention=check_optional_delay(retention, "retention"),
@@ -261,10 +297,13 @@ class DurableQueue:
             rerun_interrupted=rerun_interrupted,
             storage_retry_delay=storage_retry_delay,
             standby=standby,
+            starts_on_entry=start,
             log_tracebacks=log_tracebacks,
         )
         self._load_ahead()
         self._engine = Engine(storage, options, owner=self, register=self.register)
+        if self._own_storage is not None:
+            self._engine.lifecycle.reminder.enable()
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
         with without_our_frames:
             for name, gate in (gates or {}).items():
@@ -568,7 +607,7 @@ class DurableQueue:
             from durable_queue._engine.methods.replacing import replace
 
             engine = self._engine
-            return await replace(nodes[0], engine.drafter, engine.dispatcher, engine.begin_call)
+            return await replace(nodes[0], engine.drafter, engine.dispatcher, engine.begin_enqueue)
         ids = await self._enqueue(nodes, warns="deduplication_key" in given and given.get("replace") is None)
         return ids[FIRST]
 
@@ -745,6 +784,8 @@ class DurableQueue:
             Exception: whatever the storage raised. The queue stays idle, and you can start it again.
         """
         self._engine.begin_call()
+        if self._own_storage is not None:
+            await self._engine.lifecycle.server_wait().retry(self._open_own_storage)
         await self._engine.lifecycle.start(paused=paused)
 
     async def pause(self) -> None:
@@ -784,10 +825,10 @@ class DurableQueue:
         return await self._engine.lifecycle.stop(check_optional_delay(grace, "grace"))
 
     async def close(self, *, grace: Duration | None = None) -> None:
-        """Stop the queue for good, and end its subscriptions. The storage stays open.
+        """Stop the queue for good, and end its subscriptions. A storage object that you have passed stays open.
 
         Running tasks can still use the queue until the stop is over. Afterwards every method raises `QueueClosedError`,
-        except `stop`, `close` and those that only read.
+        except `stop` and `close`. Reading works for as long as the storage is open.
 
         Args:
             grace: how long to wait before running tasks are interrupted, as in `stop`.
@@ -797,16 +838,36 @@ class DurableQueue:
         """
         self._engine.check_can_wait("close")
         await self._engine.lifecycle.close(check_optional_delay(grace, "grace"))
+        if self._own_storage is not None and not self._own_storage.is_kept:
+            await self._own_storage.close()
 
     async def __aenter__(self) -> Self:
-        await self.start()
+        own = self._own_storage
+        was_open = own is not None and own.is_open
+        try:
+            if self._engine.options.starts_on_entry:
+                await self.start()
+            else:
+                self._engine.begin_call()
+                await self._open_own_storage()
+        except BaseException:
+            if own is not None and not was_open:
+                await own.close()
+            raise
+        if own is not None:
+            own.is_kept = True
         return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if not self._engine.binding.is_forked:
+        if self._engine.binding.is_forked:
+            return
+        try:
             await self.close(grace=self._engine.options.stop_grace)
+        finally:
+            if self._own_storage is not None:
+                await self._own_storage.close()
 
     # Wait
 
@@ -914,7 +975,7 @@ class DurableQueue:
             Exception: the iterator raises any error of `wait`.
         """
         with without_our_frames:
-            return completions_of(self._engine, task_ids, timeout).each()
+            return completions_of(self._engine, task_ids, timeout).each(self._open_own_storage)
 
     async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[TaskStatus, int]:
         """Wait until every task of a group has ended, including tasks that join the group during the wait.
@@ -1430,9 +1491,10 @@ class DurableQueue:
     async def get_tasks(
         self,
         *,
-        status: TaskStatus | Collection[TaskStatus] | None = None,
+        status: TaskStatus | str | Collection[TaskStatus | str] | None = None,
         type: _Kind | None = None,
         group: str | None = None,
+        tree: str | None = None,
         name: str | None = None,
         only_held: bool = False,
         newest_first: bool = False,
@@ -1442,9 +1504,10 @@ class DurableQueue:
         """Return the records of the tasks that match all given filters, oldest first.
 
         Args:
-            status: only tasks with this status, or with one of these statuses.
+            status: only tasks with this status, or with one of these statuses. A word such as ``"failed"`` works too.
             type: only tasks of this task function, task class or type name.
             group: only tasks of this group.
+            tree: the id of a task. Only the tasks that `counts` counts for it are listed. Each call reads them all.
             name: only tasks with this name.
             only_held: only unfinished tasks that are held or parked.
             newest_first: whether to reverse the order.
@@ -1453,7 +1516,8 @@ class DurableQueue:
 
         Raises:
             CorruptRecordError: one of the records cannot be read.
-            ValueError: `limit` is below 1.
+            TaskNotFoundError: no task with the id `tree` is stored.
+            ValueError: `limit` is below 1, or a word is no status.
         """
         check_limit(limit)
         check_kind(after, StoredTask, "after", "a StoredTask")
@@ -1467,6 +1531,11 @@ class DurableQueue:
             only_held,
         )
         self._engine.binding.bind()
+        if tree is not None:
+            page = self._engine.tree_counts.page(
+                check_name(tree, "tree"), wanted, newest_first=newest_first, limit=limit, after=after
+            )
+            return await self._engine.writer.read(page)
         return await self._engine.queries.get_tasks(
             wanted, newest_first=newest_first, limit=limit, after=after
         )
@@ -1662,6 +1731,11 @@ class DurableQueue:
 
     # Shared by the methods
 
+    async def _open_own_storage(self) -> None:
+        if self._own_storage is not None and not self._own_storage.is_open:
+            self._engine.begin_call()
+            await self._own_storage.open()
+
     def _load_ahead(self) -> None:
         """Load what the methods import late. A service may run out of descriptors, or outlive its installation."""
         import durable_queue._engine.limits.lanes
@@ -1696,7 +1770,7 @@ class DurableQueue:
         return [self._engine.registry.name_of(kind) for kind in types]
 
     def _enqueue(self, nodes: Sequence[Node], *, warns: bool = False) -> Awaitable[dict[str, str]]:
-        return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_call, warns=warns)
+        return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_enqueue, warns=warns)
 
     async def _call(self, operation: Operation[_T]) -> _T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)
@@ -1733,11 +1807,13 @@ def _schedule_of(run: StoredTask, rule: ScheduleRule) -> Schedule:
     return Schedule(rule=rule, next_at=run.next_attempt_at, task_type=run.type, task_id=run.id, held=run.held)
 
 
-def _statuses(status: TaskStatus | Collection[TaskStatus] | None) -> frozenset[TaskStatus]:
+def _statuses(status: TaskStatus | str | Collection[TaskStatus | str] | None) -> frozenset[TaskStatus]:
     if status is None:
         return frozenset(TaskStatus)
     several = list(status) if isinstance(status, Collection) and not isinstance(status, str) else [status]
     for one in several:
-        if not isinstance(one, TaskStatus):
-            raise TypeError(f"status must be a TaskStatus, not {type(one).__name__}")
+        if not isinstance(one, TaskStatus | str):
+            raise TypeError(f"status must be a TaskStatus or its word, not {type(one).__name__}")
+        if not isinstance(one, TaskStatus) and one not in (words := [known.value for known in TaskStatus]):
+            raise ValueError(f"there is no status {one!r}; use one of {', '.join(map(repr, words))}")
     return frozenset(one for one in TaskStatus if one in several)

@@ -50,7 +50,7 @@ class Engine(Parts):
         # The queue must not be collected while its engine works, because its finalizer might close the storage.
         self._owner = owner
         super().__init__(storage, options, register)
-        worker = Worker(self, Claimer(self))
+        self.worker = worker = Worker(self, Claimer(self))
         self.writer = writer = Writer(self, worker)
 
         self.tree_counts = TreeCounts(self.storage)
@@ -77,6 +77,12 @@ class Engine(Parts):
         ):
             self.check_open()
             binding.bind()
+
+    def begin_enqueue(self) -> None:
+        """Do what `begin_call` does, for a call that stores tasks."""
+        self.begin_call()
+        if self.lifecycle.reminder.awaits_enqueue:
+            self.lifecycle.reminder.arm()
 
     def check_open(self) -> None:
         """Raise QueueClosedError if the queue is closed."""

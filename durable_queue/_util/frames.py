@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
 import os
-from collections.abc import Awaitable, Callable
-from functools import wraps
 from traceback import StackSummary, TracebackException
 from types import TracebackType
-from typing import Any, TypeVar
 
 from durable_queue.errors import DurableQueueError
-
-_Class = TypeVar("_Class", bound=type)
 
 _EXPECTED = (DurableQueueError, TimeoutError, TypeError, ValueError)
 """The classes that the library raises on purpose. An error of another class is its own fault, and keeps every frame."""
@@ -36,7 +30,7 @@ def drop_our_frames(summary: TracebackException) -> None:
         left += filter(None, [one.__cause__, one.__context__, *(one.exceptions or ())])
 
 
-def _strip(error: BaseException | None) -> None:
+def strip_our_frames(error: BaseException | None) -> None:
     """Remove our frames from the traceback of an error that we raise on purpose.
 
     A bare ``raise`` and the end of a ``with`` statement add no frame, so even the frame that calls this stays out.
@@ -62,27 +56,7 @@ class _WithoutOurFrames:
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
         if error is not None:
-            _strip(error)
+            strip_our_frames(error)
 
 
 without_our_frames = _WithoutOurFrames()
-
-
-def public_coroutines_without_our_frames(kind: _Class) -> _Class:
-    """Decorate a class, so that the errors of its public coroutine methods have none of our frames."""
-
-    def guarded(method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
-        @wraps(method)
-        async def guard(*args: Any, **options: Any) -> Any:
-            try:
-                return await method(*args, **options)
-            except _EXPECTED as error:
-                _strip(error)
-                raise
-
-        return guard
-
-    for name, method in list(vars(kind).items()):
-        if not name.startswith("_") and inspect.iscoroutinefunction(method):
-            setattr(kind, name, guarded(method))
-    return kind

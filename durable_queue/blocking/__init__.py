@@ -1,15 +1,19 @@
 """`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop.
 
-`_loop_thread` runs the queue's event loop in a thread, and passes the calls to that loop.
+`_loop_thread` runs the queue's event loop in a thread, and passes the calls to that loop. `_launcher` starts a
+background worker.
 """
+
+# ruff: noqa: PLC0415 - only a program with a background worker loads the code for one
 
 from __future__ import annotations
 
 import atexit
 import contextvars
 import inspect
+import os
 import weakref
-from collections.abc import Callable, Coroutine, Generator, Iterable
+from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial, wraps
@@ -21,6 +25,7 @@ from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.methods.register import RegisterOptions, handler_decorator
 from durable_queue._engine.methods.waits import MIN_READ_SECONDS
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
+from durable_queue._own_storage import storage_at
 from durable_queue._util.checks import check_name, check_optional_delay
 from durable_queue._util.exports import set_module
 from durable_queue._util.fork import Process
@@ -38,7 +43,7 @@ from durable_queue.blocking._inline import Deadline, Fallback, InlineCalls
 from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock
-from durable_queue.errors import QueueClosedError
+from durable_queue.errors import DurableQueueError, QueueClosedError, QueueStateError
 from durable_queue.events import QueueEvent
 from durable_queue.health import ProgressReport
 from durable_queue.queue import DurableQueue, RunState, completions_of, engine_of
@@ -132,7 +137,8 @@ class BlockingQueue:
     """A queue for programs without an event loop. You can call its methods from any thread.
 
     It has the options and methods of `DurableQueue`. Each method blocks until it is done, and raises the same errors.
-    ``with`` starts and closes the queue, and also opens and closes the storage.
+    ``with`` starts and closes the queue, and also opens and closes the storage. Without ``with``, no task runs until
+    you call `start`.
 
     The queue runs an event loop in a thread of its own. The first call that needs the loop starts the thread and opens
     the storage.
@@ -141,7 +147,8 @@ class BlockingQueue:
     `asynchronous` instead of calling these.
 
     Args:
-        storage: where the tasks are stored. It must not be open yet, and only this queue may use the object.
+        storage: the path of a SQLite file, a ``postgresql://`` address, or a storage object. The object must not be
+            open yet, and only this queue may use it.
         options: the options of `DurableQueue`.
 
     Attributes:
@@ -153,16 +160,18 @@ class BlockingQueue:
     _asynchronous_class = DurableQueue
 
     @_constructor(DurableQueue.__init__)
-    def __init__(self, storage: QueueStorage, **options: Any) -> None:
+    def __init__(self, storage: QueueStorage | str | os.PathLike[str], **options: Any) -> None:
         self._clock: QueueClock = options.get("clock") or SystemQueueClock()
         self._stop_grace: Duration | None = options.get("stop_grace")
         with without_our_frames:
-            self.asynchronous = self._asynchronous_class(storage, **{**options, "clock": self._clock})
+            self._storage = storage_at(storage) if isinstance(storage, str | os.PathLike) else storage
+            self.asynchronous = self._asynchronous_class(self._storage, **{**options, "clock": self._clock})
         # A standby is usually part of a web worker, which would go on without its queue. The next worker would then
         # take the same task over, and lose its queue too.
         engine = engine_of(self.asynchronous)
         engine.services.set_survives_exits(survives=engine.options.standby)
-        self._storage = storage
+        if self._storage is not storage:
+            engine.lifecycle.reminder.enable()
         self._variables = contextvars.copy_context()
         self._is_closed = False
         self._thread: LoopThread | None = None
@@ -263,6 +272,70 @@ class BlockingQueue:
             thread.call(lambda: self.asynchronous.close(grace=deadline.left()))
         thread.end()
         unclosed.pop(thread, None)
+
+    def work_until_done(self) -> None:
+        """Start the queue, run tasks until none is left, and stop the queue. See `ensure_worker`.
+
+        This waits for every task that is running, pending or retrying, also for its delay, gate or rate limit. It does
+        not wait for held or parked tasks, for the tasks behind those, or for the future run of a schedule. A task that
+        fails raises no error here.
+
+        If another queue runs the tasks, this returns at once. It also returns after `stop`, and after a signal inside
+        `stop_on_signals`.
+
+        Raises:
+            QueueStateError: the call comes from a task of this queue.
+            StorageError: the storage cannot be read, or was deleted.
+        """
+        from durable_queue._engine.lifecycle.until_done import UntilDone
+        from durable_queue.blocking._launcher import as_worker, file_of
+
+        engine, database = engine_of(self.asynchronous), file_of(self._storage)
+
+        async def work() -> None:
+            engine.binding.bind()
+            with as_worker(database) as on_start:
+                await UntilDone(engine, engine.writer, engine.worker, engine.lifecycle).run(on_start)
+
+        with without_our_frames:
+            engine.check_can_wait("work_until_done")
+            self._variables.copy().run(self._open().call, work)
+
+    def ensure_worker(self, command: Sequence[str | os.PathLike[str]]) -> None:
+        """Start a background process that runs the tasks, unless a queue runs them already.
+
+        Call this after `enqueue`, `retry` or `release`. The tasks then run, even if the last worker was just ending.
+        The process goes on after this program has exited and its terminal is closed. Its output goes to a file with the
+        name of the database and ``.log``. This method waits until the worker has begun, for at most ten seconds.
+
+        Args:
+            command: the program and its arguments, such as ``[sys.executable, __file__, "work"]``. No shell is used.
+                The program has to call `work_until_done` for the same file.
+
+        Raises:
+            DurableQueueError: the command cannot be started, has ended without having worked, or calls this method
+                itself. The tasks stay stored.
+            QueueStateError: this queue is started. Make it with ``start=False``.
+            TypeError: the storage is not a SQLite file, or `command` is not a list of texts and paths.
+        """
+        from durable_queue.blocking._launcher import Launch, file_of
+
+        with without_our_frames:
+            if isinstance(command, str | bytes) or not isinstance(command, Sequence) or not command:
+                raise TypeError('command must be a list, such as [sys.executable, __file__, "work"]')
+            if (database := file_of(self._storage)) is None:
+                raise TypeError('ensure_worker needs a SQLite file; give the queue a path such as "tasks.db"')
+            if self.run_state is not RunState.IDLE:
+                raise QueueStateError(
+                    "this queue is started, so it runs the tasks itself; "
+                    "make it with start=False to leave them to a worker"
+                )
+            try:
+                Launch(database, [os.fspath(word) for word in command], self.consumer).run()
+            except OSError as error:
+                raise DurableQueueError(
+                    f"the worker cannot be started: {error}; the tasks stay stored"
+                ) from None
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the queue's event loop, and return its result.
@@ -433,7 +506,11 @@ class BlockingQueue:
 
     def __enter__(self) -> Self:
         self._variables = contextvars.copy_context()
-        self.start()
+        if engine_of(self.asynchronous).options.starts_on_entry:
+            self.start()
+        else:
+            with without_our_frames:
+                self._open()
         return self
 
     def __exit__(self, *exc_info: object) -> None:

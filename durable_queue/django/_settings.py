@@ -35,7 +35,12 @@ _DEFAULTS = {
     "failure_history": 10,
     "log_tracebacks": True,
 }
-_QUEUE_OPTIONS = inspect.signature(DurableQueue).parameters.keys() - {"storage", "standby", "resolve_type"}
+_QUEUE_OPTIONS = inspect.signature(DurableQueue).parameters.keys() - {
+    "storage",
+    "start",
+    "standby",
+    "resolve_type",
+}
 _SITE_OPTIONS = {"database", "path", "shared", "dsn", "schema", "defaults", "show_payloads"}
 _ONLY_FOR_ONE_TASK = {"type", "replace", "version", "migrate", "limit_by", "cache", "cache_by"}
 

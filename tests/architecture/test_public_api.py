@@ -93,7 +93,7 @@ SIGNATURES = {
         "storage, *, tasks, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
         "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
         "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks, "
-        "max_tasks_per_process, process_initializer, resolve_type"
+        "max_tasks_per_process, process_initializer, resolve_type, start"
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retries, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "
@@ -127,7 +127,7 @@ SIGNATURES = {
     DurableQueue.delete: "task_id",
     DurableQueue.purge: "*, statuses, older_than",
     DurableQueue.get_task: "task_id",
-    DurableQueue.get_tasks: "*, status, type, group, name, only_held, newest_first, limit, after",
+    DurableQueue.get_tasks: "*, status, type, group, tree, name, only_held, newest_first, limit, after",
     DurableQueue.counts: "*, group, tree",
     DurableQueue.groups: "*, limit, after",
     DurableQueue.complete_hand_off: "task_id, *, reference, result",

@@ -40,6 +40,7 @@ from durable_queue._engine.lifecycle.binding import Binding
 from durable_queue._engine.lifecycle.exits import note_left_running
 from durable_queue._engine.lifecycle.listener import ConsumerListener
 from durable_queue._engine.lifecycle.recovering import recover
+from durable_queue._engine.lifecycle.reminder import StartReminder
 from durable_queue._engine.lifecycle.server_wait import ServerWait
 from durable_queue._engine.lifecycle.standby import Standby, acquire_after_calls, acquire_with_retry
 from durable_queue._engine.loop.consumer_lock import LockState
@@ -83,6 +84,8 @@ class Lifecycle:
         standby: waits for the lock.
         retention: purges old tasks while the queue is started.
         binding: the event loop that the queue belongs to.
+        reminder: warns if the queue is never started.
+        stop_calls: how often `stop` has been called.
     """
 
     def __init__(
@@ -91,6 +94,8 @@ class Lifecycle:
         self.standby = Standby(parts.clock, parts.faults)
         self.retention = Retention(parts, writer)
         self.binding = Binding(writer)
+        self.reminder = StartReminder(parts)
+        self.stop_calls = 0
         self._parts = parts
         self._status, self._lock = parts.status, parts.lock
         self._slots, self._notifier = parts.slots, parts.notifier
@@ -136,9 +141,7 @@ class Lifecycle:
         if self._stop is not None and self._status.phase is Phase.IDLE:
             # A simulated crash has overtaken this stop. What is left of it must not act on the new start.
             await asyncio.wait([self._stop.task])
-        self._check_can_start()
-        self._writer.adopt_context()
-        self._parts.interruptions.forget_signal()
+        self._prepare_start()
         wait = self.server_wait()
         try:
             await wait.retry(partial(self._consume_or_stand_by, paused=paused), self._sleep_between_tries)
@@ -149,6 +152,21 @@ class Lifecycle:
             )
             raise
         wait.end()
+
+    async def start_if_free(self) -> bool:
+        """Become the consumer, or return False without a word if another queue has the lock."""
+        self._prepare_start()
+        try:
+            await self._consume(paused=False)
+        except QueueInUseError:
+            return False
+        return True
+
+    def _prepare_start(self) -> None:
+        self._check_can_start()
+        self.reminder.cancel()
+        self._writer.adopt_context()
+        self._parts.interruptions.forget_signal()
 
     def _check_can_start(self) -> None:
         status = self._status
@@ -299,6 +317,7 @@ class Lifecycle:
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks."""
         interrupted, self._is_stop_asked = [], True
+        self.stop_calls += 1
         self.notice_stop()
         if self._is_in_use:
             self.binding.bind()
@@ -306,6 +325,7 @@ class Lifecycle:
             await self._notifier.until(lambda: not self._status.is_starting)
             # A start that was under way may have made the queue a standby.
             self._end_standby()
+        self.reminder.cancel()
         self.retention.stop()
         if self._status.phase is not Phase.IDLE:
             stop = self._stop or self._begin_stop()
@@ -347,6 +367,8 @@ class Lifecycle:
         stop = self._stop = _Stop()
         stop.task = asyncio.Task(self._carry_out(stop), name="durable_queue stop")
         self._move(Move.BEGIN_STOP)
+        if self._slots.attempts:
+            self._parts.outages.note_stopping()
         # An attempt that waits for an equal call has not begun its work, so the stop does not wait for it.
         self._parts.services.cache.turns.wake_all()
         return stop

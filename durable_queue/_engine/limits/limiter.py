@@ -292,6 +292,12 @@ class Limiter:
         task_type = self._registry.types.get(name)
         return task_type is not None and not all(self._gates[gate].is_open for gate in task_type.gates)
 
+    def closed_manual_gate(self, name: str) -> str | None:
+        """Return a closed gate of a type that only the program can open. A subclass may open by itself."""
+        task_type = self._registry.types.get(name)
+        closed = (gate for gate in (task_type.gates if task_type else ()) if not self._gates[gate].is_open)
+        return next((gate for gate in closed if type(self._gates[gate]) is ManualGate), None)
+
     def runs_alone(self, name: str) -> bool:
         """Whether a type has ``max_concurrent=1``."""
         task_type = self._registry.types.get(name)

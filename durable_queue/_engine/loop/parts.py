@@ -74,6 +74,7 @@ class Options(NamedTuple):
     retention: timedelta | None
     stop_grace: timedelta | None
     standby: bool
+    starts_on_entry: bool
     log_tracebacks: bool
 
 

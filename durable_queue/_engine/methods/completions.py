@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from datetime import timedelta
 from operator import attrgetter
 
@@ -80,10 +80,11 @@ class Completions:
         if (waiter := self._waiter) is not None:
             call_in(waiter.done.get_loop(), self._waits.forget, waiter)
 
-    async def each(self) -> AsyncGenerator[StoredTask, None]:
+    async def each(self, open_storage: Callable[[], Awaitable[None]]) -> AsyncGenerator[StoredTask, None]:
         """Yield the records one by one."""
         try:
             with without_our_frames:
+                await open_storage()
                 while ended := await self.take():
                     for task in ended:
                         yield task

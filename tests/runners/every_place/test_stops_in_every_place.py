@@ -137,3 +137,11 @@ def test_a_stop_lets_such_a_function_go_on_on_a_cluster(place):
     assert place.queue.stop(grace=0) == []
 
     assert_task(place.queue.get_task(task_id), "running", attempts=1)
+
+
+def test_a_worker_stops_only_after_its_last_task(place):
+    """S13.19."""
+    place.queue.stop()
+    last = place.enqueue(cases.give, "second", depends_on=[place.enqueue(cases.give, "first")])
+    place.queue.work_until_done()
+    assert (place.queue.get_task(last).result, place.queue.run_state) == ("second", RunState.IDLE)

@@ -200,6 +200,11 @@ def rotation_of_keys(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.stress.torture.rotation", "--seed", str(stage.seed))
 
 
+def exits_of_workers(stage: Stage) -> bool:
+    """Aim 500 adds at the exit of a background worker."""
+    return stage.command(sys.executable, "-m", "tests.stress.torture.worker", "--seed", str(stage.seed))
+
+
 STAGES: dict[str, Callable[[Stage], bool]] = {
     "writes": every_write,
     "recoveries": every_recovery,
@@ -215,6 +220,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "postgres": five_on_postgres,
     "pool": pools_of_processes,
     "rotation": rotation_of_keys,
+    "worker": exits_of_workers,
 }
 
 

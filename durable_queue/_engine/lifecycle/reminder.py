@@ -1,0 +1,57 @@
+"""Warns a program that enqueues tasks and has forgotten to start its queue (S13.18)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+
+from durable_queue._engine.loop.parts import Parts
+from durable_queue.errors import StorageError
+
+logger = logging.getLogger("durable_queue")
+
+PATIENCE = 5.0
+"""How many real seconds after the first enqueue the queue should have been started."""
+
+
+class StartReminder:
+    """Logs at most one warning.
+
+    Attributes:
+        awaits_enqueue: whether the next enqueue has to call `arm`.
+    """
+
+    def __init__(self, parts: Parts) -> None:
+        self.awaits_enqueue = False
+        self._parts = parts
+        self._waiting: asyncio.Task[None] | None = None
+
+    def enable(self) -> None:
+        """Expect a start, unless the queue has ``start=False``. A queue on a storage object never expects one."""
+        self.awaits_enqueue = self._parts.options.starts_on_entry
+
+    def arm(self) -> None:
+        """Begin to count the time."""
+        self.awaits_enqueue = False
+        self._waiting = asyncio.Task(self._remind(), name="durable_queue start reminder")
+
+    def cancel(self) -> None:
+        """Give no warning, because the queue is being started or stopped."""
+        self.awaits_enqueue = False
+        if self._waiting is not None:
+            self._waiting.cancel()
+
+    async def _remind(self) -> None:
+        await asyncio.sleep(PATIENCE)
+        storage, mailbox = self._parts.storage, self._parts.storage.consumer_mailbox
+        with suppress(StorageError):
+            holder = None if mailbox is None else await mailbox.consumer()
+            if (holder is None or holder.is_borrowed) and (
+                await storage.survey(self._parts.clock.now())
+            ).ready:
+                logger.warning(
+                    "tasks are ready, but nothing runs them; call start() on the queue, or use it in a with "
+                    "statement. If another program is to run the tasks, make this queue with start=False",
+                    extra={"task_id": None, "task_type": None},
+                )

@@ -1,0 +1,161 @@
+"""`work_until_done`: a consumer that ends when no work is left, and strands no task by ending (S13.19).
+
+A program that adds a task first stores it, and then looks at the consumer lock. The worker does the reverse: it first
+releases the lock, and then looks at the tasks. So either the program finds the lock free and starts a new worker, or
+this worker finds the task and starts again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from datetime import timedelta
+
+from durable_queue._engine.events.notifier import Waiter
+from durable_queue._engine.lifecycle.lifecycle import Lifecycle
+from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.methods.standstill import StandstillWatch
+from durable_queue.errors import StorageError
+from durable_queue.health import Consumer, RunState
+from durable_queue.storage import pages
+from durable_queue.storage._ordering import can_be_claimed
+from durable_queue.tasks import StoredTask, TaskStatus
+
+logger = logging.getLogger("durable_queue")
+
+_LOCK_POLL_SECONDS = 0.1
+
+
+def runs_tasks(holder: Consumer | None) -> bool:
+    """Whether the holder of the lock will run a new task. One that has not named itself yet may be a borrower."""
+    return holder is not None and holder.since is not None and not (holder.is_borrowed or holder.is_stopped)
+
+
+class UntilDone:
+    """One call of `work_until_done`."""
+
+    def __init__(self, parts: Parts, writer: Writer, worker: Worker, lifecycle: Lifecycle) -> None:
+        self._parts, self._writer, self._worker, self._lifecycle = parts, writer, worker, lifecycle
+        self._expected_stops = lifecycle.stop_calls
+        self._awaited: StoredTask | None = None
+        self._waiting_ids: set[str] = set()
+        self._has_named_gate = False
+
+    async def run(self, on_start: Callable[[], None]) -> None:
+        """Work until nothing is left, another consumer runs, or somebody else stops the queue."""
+        self._parts.outages.publish_stops()
+        while await self._start():
+            on_start()
+            await self._work()
+            await self._stop()
+            if self._is_stopped_by_others or not (await self._find_work() or await self._has_new_waiting()):
+                return
+
+    @property
+    def _is_stopped_by_others(self) -> bool:
+        is_closed = self._parts.status.is_closing or self._parts.notifier.is_closed
+        return is_closed or self._lifecycle.stop_calls != self._expected_stops
+
+    async def _stop(self, grace: timedelta | None = None) -> None:
+        self._expected_stops += 1
+        await self._lifecycle.stop(grace)
+
+    async def _start(self) -> bool:
+        """Return whether this queue is the consumer. Wait while the holder of the lock runs no tasks."""
+        status, mailbox = self._parts.status, self._parts.storage.consumer_mailbox
+        if status.state is RunState.STANDBY:
+            await self._stop()
+        while not status.is_started:
+            holder = None if mailbox is None else await mailbox.consumer()
+            if runs_tasks(holder) or self._is_stopped_by_others:
+                return False
+            if holder is not None and holder.is_stopped:
+                await asyncio.sleep(_LOCK_POLL_SECONDS)
+            elif not await self._lifecycle.start_if_free() and mailbox is None:
+                return False
+        return True
+
+    async def _work(self) -> None:
+        """Return when no work is left, or the queue no longer consumes."""
+        parts, writer, looked_at = self._parts, self._writer, None
+
+        def is_file_gone() -> bool:
+            return parts.faults.is_failing and parts.faults.fault == "missing"
+
+        def has_ended() -> bool:
+            return parts.status.state not in (RunState.RUNNING, RunState.PAUSED)
+
+        def has_news() -> bool:
+            is_idle = writer.is_idle and self._worker.is_idle
+            return (
+                has_ended()
+                or is_file_gone()
+                or (is_idle and (looked_at != writer.transactions or not self._awaited))
+            )
+
+        while True:
+            await self._until(has_news)
+            if is_file_gone():
+                # Nobody watches a detached worker, so it would retry its writes for ever.
+                await self._stop(timedelta(0))
+                raise StorageError(
+                    "the worker has stopped, because its storage was moved or deleted", kind="missing"
+                )
+            if has_ended() or looked_at == writer.transactions:
+                return
+            looked_at = writer.transactions
+            self._awaited = await writer.exclusive(self._find_work)
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        watch = None
+        if self._awaited and self._parts.clock.is_simulated:
+            watch = StandstillWatch(self._parts, Waiter([self._awaited.id]))
+        try:
+            await self._parts.notifier.until(condition)
+        finally:
+            if watch is not None:
+                watch.cancel()
+
+    async def _find_work(self) -> StoredTask | None:
+        """Return a task that the worker has to stay for."""
+        storage, gated = self._parts.storage, None
+        # The last answer usually still holds, which saves a search past many held tasks.
+        last = self._awaited and await storage.get(self._awaited.id)
+        if last and self._is_work(last) and not self._gate_to_name(last):
+            return last
+        for status in (TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED, TaskStatus.PENDING):
+            async for page in pages(storage, status):
+                for task in filter(self._is_work, page):
+                    if not self._gate_to_name(task):
+                        return task
+                    gated = task
+        if gated is not None:
+            logger.warning(
+                "the worker stays only for tasks behind the closed ManualGate %r; open the gate in this process, "
+                "cancel the tasks, or use a PollingGate, which opens by itself",
+                self._gate_to_name(gated),
+                extra={"task_id": gated.id, "task_type": gated.type},
+            )
+            self._has_named_gate = True
+        return gated
+
+    def _is_work(self, task: StoredTask) -> bool:
+        now = self._parts.clock.now()
+        is_future_run = task.schedule is not None and (task.next_attempt_at or now) > now
+        return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_future_run)
+
+    def _gate_to_name(self, task: StoredTask) -> str | None:
+        if self._has_named_gate or task.status is TaskStatus.RUNNING:
+            return None
+        return self._parts.limiter.closed_manual_gate(task.type)
+
+    async def _has_new_waiting(self) -> bool:
+        """Whether a task waits that the last start may not have seen. Its dependencies may have ended already."""
+        known = self._waiting_ids
+        self._waiting_ids = {
+            task.id async for page in pages(self._parts.storage, TaskStatus.WAITING) for task in page
+        }
+        return not self._waiting_ids <= known

@@ -1,0 +1,59 @@
+"""The storage of a queue that was given a path or an address."""
+
+# ruff: noqa: PLC0415 - a program loads only the driver that it uses
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from durable_queue.postgres import PostgresQueueStorage
+    from durable_queue_sqlite import SqliteQueueStorage
+
+
+def storage_at(place: object) -> SqliteQueueStorage | PostgresQueueStorage:
+    """Return the storage for a path or an address, not yet open."""
+    # An address is never repeated in a message, because it may hold a password.
+    if isinstance(place, str) and "://" in place:
+        if not place.lstrip().startswith("postgres"):
+            raise ValueError("storage must be the plain path of a SQLite file, or a postgresql:// address")
+        from durable_queue.postgres import PostgresQueueStorage
+
+        return PostgresQueueStorage(place)
+    if not isinstance(place, str | os.PathLike):
+        raise TypeError(
+            f'storage must be a path such as "tasks.db", an address or a storage, not {type(place).__name__}'
+        )
+    from durable_queue_sqlite import SqliteQueueStorage
+
+    return SqliteQueueStorage(os.fsdecode(place))
+
+
+class OwnStorage:
+    """Opens a storage at the queue's first call, and closes it with the queue.
+
+    Attributes:
+        storage: the storage.
+        is_open: whether `open` has succeeded since the last `close`.
+        is_kept: whether the end of a ``with`` block will close the storage. Until then the program can read, even
+            if a signal has closed the queue.
+    """
+
+    def __init__(self, place: object) -> None:
+        self.storage = storage_at(place)
+        self.is_open = self.is_kept = False
+        self._turn = asyncio.Lock()
+
+    async def open(self) -> None:
+        """Open the storage. Concurrent callers go on in the order in which they came."""
+        async with self._turn:
+            await self.storage.__aenter__()
+            self.is_open = True
+
+    async def close(self) -> None:
+        """Close the storage."""
+        async with self._turn:
+            self.is_open = False
+            await self.storage.close()

@@ -1,0 +1,277 @@
+"""`work_until_done`: what a worker stays for, and that its exit strands no task."""
+
+import itertools
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import attrs
+import pytest
+
+from durable_queue import (
+    DurableQueueError,
+    ManualGate,
+    PollingGate,
+    QueueStateError,
+    RateLimit,
+    RetryPolicy,
+    RunState,
+    StorageError,
+    TaskContext,
+    TaskStatus,
+    stop_on_signals,
+    task,
+)
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.helpers.platforms import removes_open_files, signal_main_thread
+from tests.helpers.support import Work
+from tests.helpers.waiting import DEADLINE, until
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.fixture
+def in_thread():
+    """Starts a call in another thread. Closing the queue ends it."""
+    pool = ThreadPoolExecutor()
+    yield pool.submit
+    pool.shutdown(wait=False)
+
+
+def wants_to_launch(queue):
+    try:
+        queue.ensure_worker(["no-such-program"])
+    except DurableQueueError as error:
+        return "cannot be started" in str(error)
+    return False
+
+
+class Interleaved(SqliteQueueStorage):
+    """Calls a function before one of its operations, which are counted once `countdown` is set."""
+
+    countdown = -1
+
+    def _open_connection(self):
+        self.countdown -= 1
+        if self.countdown == 0:
+            self.action()
+        return super()._open_connection()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["plain", "depends_on", "read before the dependency ended"])
+def test_an_add_before_any_operation_of_the_exit_is_not_stranded(make_queue, tmp_path, kind):
+    """S13.19, S13.20: either this worker runs the task, or the add starts another worker."""
+
+    def play(moment):
+        file, launches = tmp_path / f"{moment}.db", []
+        storage, of_tool = (
+            Interleaved(file, synchronous="NORMAL"),
+            SqliteQueueStorage(file, synchronous="NORMAL"),
+        )
+        tool = make_queue(of_tool)
+        first = tool.get_task(tool.enqueue(Work(1)))
+
+        def add():
+            if kind.startswith("read"):
+                waiting = attrs.evolve(
+                    first, id="late", sequence=9, status=TaskStatus.WAITING, depends_on=(first.id,)
+                )
+                tool.call(of_tool.save(waiting))
+            else:
+                tool.enqueue(Work(2), depends_on=[first.id] if kind == "depends_on" else [])
+            launches.append(wants_to_launch(tool))
+
+        async def begin_countdown(task, context):
+            if context.record.id == first.id:
+                storage.action, storage.countdown = add, moment
+
+        worker = make_queue(storage, begin_countdown)
+        worker.work_until_done()
+        if launches == [True]:
+            make_queue(file).work_until_done()
+        assert tool.counts()["completed"] == 1 + len(launches), f"stranded at operation {moment}"
+        return launches
+
+    launches = [one for [one] in itertools.takewhile(bool, map(play, itertools.count(1)))]
+    assert launches.count(False) >= 5
+    assert launches.count(True) >= 2
+
+
+@pytest.mark.slow
+def test_it_stays_for_delays_retries_postponements_rates_and_dependents(make_queue, storage):
+    """S13.19."""
+    calls = []
+
+    @task(retry_policy=RetryPolicy.fixed(max_attempts=2, delay=0.03), rate_limit=RateLimit(1, per=0.05))
+    def flaky() -> None:
+        calls.append(None)
+        if len(calls) == 1:
+            TaskContext.current().postpone(delay=1)
+        if len(calls) == 2:
+            raise OSError
+
+    queue = make_queue(storage, tasks=[flaky], clock=None)
+    last = queue.enqueue(Work(7), depends_on=[queue.enqueue(flaky.bind(), delay=0.05)])
+    queue.work_until_done()
+    assert (len(calls), queue.get_task(last).result, queue.run_state) == (3, 7, RunState.IDLE)
+
+
+def test_it_leaves_held_and_parked_tasks_their_dependents_and_future_runs(make_queue, file):
+    """S13.19."""
+
+    @task
+    def unknown() -> None: ...
+
+    parked = make_queue(file, tasks=[unknown]).enqueue(unknown.bind())
+    queue = make_queue(file)
+    queue.hold(held := queue.enqueue(Work(1)))
+    queue.enqueue(Work(2), depends_on=[held, parked])
+    queue.schedule("hourly", Work(3), every=3600)
+    queue.enqueue(Work(4))
+    queue.work_until_done()
+    assert [one.result for one in queue.get_tasks(status="completed")] == [4]
+    assert queue.get_task(parked).hold_reason == "parked"
+
+
+def test_it_ends_when_the_task_that_it_stays_for_is_cancelled(make_queue, file, in_thread):
+    """S13.19."""
+    tool, worker = make_queue(file, clock=None), make_queue(file, clock=None)
+    later, now = tool.enqueue(Work(1), delay=3600), tool.enqueue(Work(2))
+    working = in_thread(worker.work_until_done)
+    tool.wait(now)
+    assert tool.consumer() is not None
+    tool.cancel(later)
+    working.result(DEADLINE)
+    assert tool.consumer() is None
+
+
+def test_a_closed_manual_gate_is_named_once(make_queue, in_thread, caplog):
+    """S13.19."""
+
+    @task(requires=["online"])
+    def gated() -> None: ...
+
+    queue = make_queue(gates={"online": (gate := ManualGate(is_open=False))}, tasks=[gated])
+    task_id = queue.enqueue(gated.bind())
+    working = in_thread(queue.work_until_done)
+    until(lambda: caplog.messages)
+    for number in range(3):
+        queue.wait(queue.enqueue(Work(number)))
+    gate.open()
+    working.result(DEADLINE)
+    assert queue.get_task(task_id).status == "completed"
+    [message] = caplog.messages
+    assert "ManualGate 'online'" in message
+
+
+def test_gates_that_will_open_give_no_warning(make_queue, clock, caplog):
+    """S13.19: one opens by itself, and a delayed task opens the other."""
+    polls, manual = itertools.count(), ManualGate(is_open=False)
+
+    @task(requires=["polled", "manual"])
+    def gated() -> None: ...
+
+    gates = {"polled": PollingGate(lambda: manual.is_open and next(polls) > 2, every=0.02), "manual": manual}
+    queue = make_queue(work=lambda task, context: manual.open(), gates=gates, tasks=[gated], clock=None)
+    queue.enqueue(gated.bind())
+    queue.enqueue(Work(1), delay=0.05)
+    queue.work_until_done()
+    assert (queue.counts()["completed"], caplog.messages) == (2, [])
+
+
+@pytest.mark.parametrize("standby", [False, True])
+def test_it_returns_without_a_word_beside_a_consumer(make_queue, file, caplog, standby):
+    """S13.19, S13.20."""
+    make_queue(file).start(paused=True)
+    queue = make_queue(file, standby=standby)
+    queue.enqueue(Work(1))
+    queue.work_until_done()
+    assert (queue.counts()["pending"], queue.run_state, caplog.messages) == (1, RunState.IDLE, [])
+    assert not wants_to_launch(queue)
+
+
+def test_a_borrowed_lock_is_no_consumer(make_queue, file, in_thread):
+    """S13.20."""
+    borrower = make_queue(storage := SqliteQueueStorage(file))
+    borrower.call(storage.borrow_consumer())
+    waited = threading.Event()
+    queue = make_queue(watched := Interleaved(file))
+    queue.enqueue(Work(1))
+    assert wants_to_launch(queue)
+    watched.action, watched.countdown = waited.set, 30
+    working = in_thread(queue.work_until_done)
+    assert waited.wait(DEADLINE)
+    borrower.call(storage.release_consumer())
+    working.result(DEADLINE)
+    assert queue.counts()["completed"] == 1
+
+
+def test_a_stopping_worker_is_no_consumer_and_does_not_start_again(make_queue, file, in_thread):
+    """S13.19, S13.20."""
+    may_end, waited = threading.Event(), threading.Event()
+    first, second = (
+        make_queue(file, lambda task, context: may_end.wait(DEADLINE)),
+        make_queue(watched := Interleaved(file)),
+    )
+    first.enqueue(Work(1))
+    working = in_thread(first.work_until_done)
+    until(lambda: first.counts()["running"])
+    in_thread(first.stop)
+    until(lambda: wants_to_launch(second))
+    task_id = second.enqueue(Work(2))
+    watched.action, watched.countdown = waited.set, 2
+    succeeding = in_thread(second.work_until_done)
+    assert waited.wait(DEADLINE)
+    may_end.set()
+    working.result(DEADLINE)
+    succeeding.result(DEADLINE)
+    assert second.get_task(task_id).result == 2
+
+
+def test_a_signal_ends_it_without_an_error(make_queue, file):
+    """S13.19: also a signal that came before the call."""
+    queue = make_queue(file, lambda task, context: signal_main_thread(signal.SIGTERM))
+    queue.enqueue(Work(1))
+    queue.enqueue(Work(2), delay=3600)
+    with stop_on_signals(queue):
+        queue.work_until_done()
+        until(lambda: queue.is_closed)
+        queue.work_until_done()
+    assert [one.status for one in queue.get_tasks()] == ["completed", "pending"]
+
+
+def test_a_started_queue_finishes_its_work_and_stops(make_queue):
+    """S13.19."""
+    with make_queue() as queue:
+        queue.enqueue_all(map(Work, range(20)))
+        queue.work_until_done()
+        assert (queue.counts()["completed"], queue.run_state) == (20, RunState.IDLE)
+
+
+def test_a_task_cannot_call_it(make_queue):
+    """S13.3."""
+    with make_queue(work=lambda task, context: queue.work_until_done()) as queue:
+        assert queue.wait(queue.enqueue(Work(1))).last_failure.error_type == QueueStateError.__name__
+
+
+def test_a_fake_clock_that_stands_still_is_named(make_queue, clock, in_thread, caplog, monkeypatch):
+    """S12.6."""
+    monkeypatch.setattr("durable_queue._engine.methods.standstill.PATIENCE", 0.01)
+    queue = make_queue()
+    queue.enqueue(Work(1), delay=60)
+    working = in_thread(queue.work_until_done)
+    until(lambda: "clock" in caplog.text)
+    clock.advance(60)
+    working.result(DEADLINE)
+    assert queue.counts()["completed"] == 1
+
+
+@removes_open_files
+@pytest.mark.slow
+def test_it_ends_when_its_file_is_deleted(make_queue, tmp_path):
+    """S13.19."""
+    queue = make_queue(file := tmp_path / "queue.db", lambda task, context: file.unlink(), clock=None)
+    queue.enqueue(Work(1))
+    with pytest.raises(StorageError, match="the worker has stopped"):
+        queue.work_until_done()
