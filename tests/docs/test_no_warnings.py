@@ -41,7 +41,7 @@ def test_the_programs_of_the_readme(tmp_path):
     source = "".join(block.code for block in blocks(ROOT / "README.md") if block.language == "python")
     source += "import tempfile\nwith tempfile.TemporaryDirectory() as folder: test_counting(Path(folder))\n"
     words = len(source.split())
-    assert run_twice(tmp_path, source) == [f"{words} words\n{words}\n"] * 2
+    assert run_twice(tmp_path, source) == [f"New photo: https://example.com/cat.jpg\n{words} words\n"] * 2
 
 
 ADAPTER_AND_MIDDLEWARE = """

@@ -159,7 +159,8 @@ def stderr_of(folder, script):
 @pytest.mark.slow
 def test_the_program_of_the_readme_ends_with_the_line_that_has_raised(tmp_path):
     """S22.18: on one screen, and without a frame of the library."""
-    program = blocks(ROOT / "README.md")[0].code.replace(", retries=3", "")
+    [script] = (block for block in blocks(ROOT / "README.md") if "def count(" in block.code)
+    program = script.code.replace(", retries=3", "")
     broken = program.replace("return len(file.read_bytes().split())", 'raise ValueError("bad line")')
     printed = stderr_of(tmp_path, broken)
 
