@@ -10,7 +10,8 @@ from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, MemoryQue
 from durable_queue._operator.overview import read_failures
 from durable_queue.web import _reports
 from tests.command.operate.test_trees import Site
-from tests.helpers.support import Work
+from tests.engine.handlers import hand_off
+from tests.helpers.support import Anything, Work
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 REFRESH = {"X-Refresh": "1"}
@@ -57,6 +58,20 @@ def test_it_needs_no_consumer_and_writes_nothing(site, file, web):
     assert f"crawl {root[-8:]} 3 of 7 · 42 %" in overview
     assert "7 tasks in" in timeline
     assert not any(words in overview for words in ("No program", "SQLite", "sample", "may be other"))
+
+
+@pytest.mark.parametrize("asks", [True, False])
+def test_it_says_how_to_see_the_progress_of_another_process(queue, file, mount, monkeypatch, asks):
+    """S15.14."""
+    monkeypatch.setattr("durable_queue.web._source.Source.asks_consumer", asks)
+    queue.register(Anything, hand_off)
+    queue.enqueue(Anything())
+    queue.start()
+    queue.drain()
+    with BlockingQueue(file, start=False) as other:
+        text = mount(other).get().text
+    assert "The list of tasks shows progress reports" in text
+    assert ("--ask" in text) is not asks
 
 
 def test_each_kind_of_failure_has_its_own_retry(queue, mount, send, errors):
