@@ -10,7 +10,6 @@ import httpx
 from pydantic import BaseModel
 
 from durable_queue import BlockingQueue, task
-from durable_queue_sqlite import SqliteQueueStorage
 
 
 class Page(BaseModel):
@@ -35,7 +34,5 @@ def crawl(index: str) -> int:
 
 
 index = sys.argv[1]
-with BlockingQueue(
-    SqliteQueueStorage("crawl.db"), tasks=[fetch, total, crawl], max_concurrent_tasks=8
-) as queue:
+with BlockingQueue("crawl.db", tasks=[fetch, total, crawl], max_concurrent_tasks=8) as queue:
     print(queue.result(queue.enqueue(crawl.bind(index), key=index)))

@@ -10,7 +10,6 @@ from urllib.parse import urljoin, urlsplit
 import httpx
 
 from durable_queue import BlockingQueue, TaskContext, TaskStatus, task
-from durable_queue_sqlite import SqliteQueueStorage
 
 
 @task(retries=3, timeout=30)
@@ -22,7 +21,7 @@ def visit(url: str) -> None:
 
 
 start = sys.argv[1]
-with BlockingQueue(SqliteQueueStorage("site.db"), tasks=[visit], max_concurrent_tasks=4) as queue:
+with BlockingQueue("site.db", tasks=[visit], max_concurrent_tasks=4) as queue:
     queue.enqueue(visit.bind(start), key=start, group=start)
     counts = queue.wait_group(start)
     print(f"{counts[TaskStatus.COMPLETED]} pages, {counts[TaskStatus.FAILED]} failed")

@@ -9,7 +9,6 @@ from distributed import LocalCluster
 
 from durable_queue import DurableQueue, TaskContext, task
 from durable_queue.dask import DaskRunner
-from durable_queue_sqlite import SqliteQueueStorage
 
 
 @task
@@ -24,12 +23,11 @@ def count(start: int, stop: int) -> int:
 
 async def main(run_in: Literal["thread", "process"] | DaskRunner) -> None:
     """Print the number of primes below 40,000."""
-    async with SqliteQueueStorage("primes.db") as storage:
-        queue = DurableQueue(storage, max_concurrent_tasks=2)
-        queue.register(count, run_in=run_in)
-        async with queue:
-            ids = await queue.enqueue_all(count.bind(n, n + 10_000) for n in range(0, 40_000, 10_000))
-            print(sum([await queue.result(task_id) for task_id in ids]))
+    queue = DurableQueue("primes.db", max_concurrent_tasks=2)
+    queue.register(count, run_in=run_in)
+    async with queue:
+        ids = await queue.enqueue_all(count.bind(n, n + 10_000) for n in range(0, 40_000, 10_000))
+        print(sum([await queue.result(task_id) for task_id in ids]))
 
 
 if __name__ == "__main__":

@@ -13,8 +13,7 @@ from urllib.error import HTTPError
 from urllib.parse import quote, urlsplit
 from urllib.request import Request, urlopen
 
-from durable_queue import DurableQueue, RateLimit, RetryPolicy, TaskContext, TaskGraph, TaskStatus
-from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue import DurableQueue, RateLimit, RetryPolicy, TaskContext, TaskGraph
 
 STATE = Path(".upload").resolve()
 SECOND = timedelta(seconds=1)
@@ -66,21 +65,21 @@ async def submit(queue: DurableQueue, file: Path, name: str, urls: list[str]) ->
 
 
 async def main(folder: Path, urls: list[str]) -> int:
-    async with SqliteQueueStorage(STATE / "queue.db") as storage:
-        queue = DurableQueue(storage, max_concurrent_tasks=4, rerun_interrupted=True)
-        queue.register(Pack, pack, type="pack")
-        queue.register(Send, send, type="send", retry_if=is_temporary, retry_delay=retry_after)
-        limit = RateLimit(10, per=SECOND)
-        queue.add_rate_limit("host", limit, types=[Send], key_of=lambda task: urlsplit(task.url).netloc)
+    queue = DurableQueue(STATE / "queue.db", max_concurrent_tasks=4, rerun_interrupted=True, start=False)
+    queue.register(Pack, pack, type="pack")
+    queue.register(Send, send, type="send", retry_if=is_temporary, retry_delay=retry_after)
+    limit = RateLimit(10, per=SECOND)
+    queue.add_rate_limit("host", limit, types=[Send], key_of=lambda task: urlsplit(task.url).netloc)
+    async with queue:  # After Ctrl+C, leaving the block waits for the running handlers.
         ids = []
         for file in sorted(folder.rglob("*")):
             if file.is_file() and STATE not in file.parents:
                 ids += await submit(queue, file, file.relative_to(folder).as_posix(), urls)
-        async with queue:  # After Ctrl+C, leaving the block waits for the running handlers.
-            for number, task_id in enumerate(ids, 1):
-                await queue.wait(task_id)
-                print(f"\r{number} of {len(ids)} tasks", end="", flush=True)
-            failed = [task for task in await queue.wait_all(ids) if task.status is TaskStatus.FAILED]
+        await queue.start()
+        for number, task_id in enumerate(ids, 1):
+            await queue.wait(task_id)
+            print(f"\r{number} of {len(ids)} tasks", end="", flush=True)
+        failed = [task for task in await queue.wait_all(ids) if task.status == "failed"]
     print(f"\r{len(ids)} of {len(ids)} tasks, {len(failed)} failed")
     for task in failed:
         print(f"{task.name}: {task.last_failure and task.last_failure.error}")

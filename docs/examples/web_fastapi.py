@@ -11,7 +11,6 @@ from fastapi import FastAPI, HTTPException
 from fastapi.responses import HTMLResponse, StreamingResponse
 
 from durable_queue import DurableQueue, QueueStateError, TaskContext, TaskNotFoundError, stop_on_signals, task
-from durable_queue_sqlite import SqliteQueueStorage
 
 PAGE = """<!doctype html><title>Reports</title><button id="add">New report</button><script>
 const post = async (path) => (await fetch(path, {method: "POST"})).json();
@@ -42,10 +41,9 @@ def render(pages: int) -> str:
 
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
-    storage = SqliteQueueStorage("reports.db")
-    queue = app.state.queue = DurableQueue(storage, tasks=[render], standby=True, stop_grace=GRACE)
+    queue = app.state.queue = DurableQueue("reports.db", tasks=[render], standby=True, stop_grace=GRACE)
     gets_signals = current_thread() is main_thread()  # not under TestClient
-    async with storage, queue, stop_on_signals(queue, grace=GRACE) if gets_signals else nullcontext():
+    async with queue, stop_on_signals(queue, grace=GRACE) if gets_signals else nullcontext():
         yield
 
 

@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from durable_queue import BlockingQueue, QueueStateError, StorageError, TaskContext, TaskNotFoundError, task
-from durable_queue_sqlite import SqliteQueueStorage
 
 GRACE = 8  # seconds
 
@@ -25,7 +24,7 @@ def render(pages: int) -> str:
     return f"{pages} pages"
 
 
-queue = BlockingQueue(SqliteQueueStorage("reports.db"), tasks=[render], standby=True)
+queue = BlockingQueue("reports.db", tasks=[render], standby=True, start=False)
 _lock, _started = threading.Lock(), threading.Event()
 
 

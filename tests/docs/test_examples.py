@@ -110,8 +110,8 @@ def test_the_services_work(run_page):
             sent.set()
 
         page.send = send
-        async with page.SqliteQueueStorage("mail.db") as storage:
-            await page.DurableQueue(storage, tasks=[send]).enqueue(send.bind("ada"))
+        async with page.DurableQueue("mail.db", tasks=[send], start=False) as queue:
+            await queue.enqueue(send.bind("ada"))
         before = signal.getsignal(signal.SIGTERM)
         serving = asyncio.create_task(service())
         await sent.wait()
@@ -120,8 +120,7 @@ def test_the_services_work(run_page):
         await serving
 
     async def supervised():
-        async with page.SqliteQueueStorage("mail.db") as storage:
-            await serve_or_exit(page.DurableQueue(storage, tasks=[page.send]))
+        await serve_or_exit(page.DurableQueue("mail.db", tasks=[page.send]))
 
     asyncio.run(serve_one_mail(page.serve))
     asyncio.run(serve_one_mail(supervised))

@@ -66,13 +66,13 @@ def serve(name, folder, *, workers=2, grace=600, is_down=False):
         edit(file, "time.sleep(0.1)", "probe.work(context)")
         edit(file, "GRACE = 8", f"GRACE = {grace}")
         if is_down:
-            edit(file, "SqliteQueueStorage(", "probe.Remote(")
+            edit(file, '"reports.db"', 'storage := probe.Remote("reports.db")')
     if is_down:
         (folder / "down").touch()
         for file in folder / "web_outage.py", folder / "web_tasks.py":
             edit(file, "sleep(5)", "sleep(0.05)")
         edit(folder / "web_fastapi.py", "import json\n", "import json\nfrom web_outage import running\n")
-        edit(folder / "web_fastapi.py", "with storage, queue,", "with running(storage, queue),")
+        edit(folder / "web_fastapi.py", "with queue,", "with running(storage, queue),")
     # By default all gunicorn servers of a user share one control socket.
     edit(folder / "web_gunicorn.py", "threads =", "control_socket_disable = True\nthreads =")
     (folder / "calls").touch()
