@@ -2,15 +2,15 @@
 
 The code begins in `_session`, which has the steps of one call. `_resuming` decides what becomes of an unfinished run,
 with what `_edits` has found. `_carrying` keeps what a new beginning must not lose of that run. `_waiting` waits for the
-tasks. `_progress`, `_bar` and `_messages` have what the user sees.
+tasks. `_progress`, `_bar` and `_messages` have what the user sees. `_lists` makes a root for a list of calls.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from types import ModuleType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 import durable_queue
 from durable_queue.calls import Call
@@ -20,6 +20,7 @@ __all__ = ["run"]
 T = TypeVar("T")
 
 
+@overload
 def run(
     call: Call[T],
     storage: str | os.PathLike[str] | durable_queue.QueueStorage,
@@ -28,18 +29,48 @@ def run(
     fresh: bool = False,
     progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
     **options: Any,
-) -> T:
-    """Run a call and all the tasks that it makes, and return the call's result.
+) -> T: ...
+@overload
+def run(
+    call: Sequence[Call[T]],
+    storage: str | os.PathLike[str] | durable_queue.QueueStorage,
+    *,
+    tasks: Iterable[object] | ModuleType | None = None,
+    fresh: bool = False,
+    progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
+    **options: Any,
+) -> list[T]: ...
+@overload
+def run(
+    call: Sequence[Call[T] | T],
+    storage: str | os.PathLike[str] | durable_queue.QueueStorage,
+    *,
+    tasks: Iterable[object] | ModuleType | None = None,
+    fresh: bool = False,
+    progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
+    **options: Any,
+) -> list[T]: ...
+def run(
+    call: Call[Any] | Sequence[Any],
+    storage: str | os.PathLike[str] | durable_queue.QueueStorage,
+    *,
+    tasks: Iterable[object] | ModuleType | None = None,
+    fresh: bool = False,
+    progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
+    **options: Any,
+) -> Any:
+    """Run a call and all the tasks that it makes, and return the call's result. A list of calls gives a list.
 
     After a failure, Ctrl+C or a crash, run the script again. `run` then retries the tasks that have failed, and keeps
     the finished work. Once a run has returned its result, the next run begins anew, and keeps only the cache. The guide
     "Resume a script" says what a second run does after an edit.
 
     Args:
-        call: what ``function.bind(...)`` has returned.
+        call: what ``function.bind(...)`` has returned, or a list of such calls. The results are in the order of the
+            list. An item may also be an output: ``call.output_or(default)`` gives the default if that call fails.
         storage: the path of a SQLite file, a ``postgresql://`` address, or a storage that is not open. `run` closes the
             storage at the end.
-        tasks: all task functions, or a module that has them. By default they are those in the module of the call's
+        tasks: all task functions, or a module that has them. By default they are those in the module of each call's
             function.
         fresh: whether to begin anew even if the last run is unfinished. The cache is kept.
         progress: by default a bar is drawn on a terminal and in a notebook. True always draws it, and False never does.
@@ -49,7 +80,7 @@ def run(
             `retention` and `standby`.
 
     Raises:
-        TaskFailedError: the call has failed, or a task that it has spawned. All other work is done first.
+        TaskFailedError: a call has failed, or a task that it has spawned. All other work is done first.
         QueueStateError: the storage has an unfinished run of another call, or the tasks of an application. Or the run
             waits for something that cannot happen, or needs outputs that were deleted.
         StorageError: the storage was deleted during the run.

@@ -28,7 +28,8 @@ _PLACEHOLDER = "durable_queue.new_beginning"
 def carried_from(last: StoredRun, identity: marks.Identity, messages: Messages) -> Carried | None:
     """Return what a call takes over when it begins anew by itself; None if the last run was of another call."""
     holder = last.unfinished_root or last.tasks.get(_PLACEHOLDER)
-    if holder is None or marks.identity_in(holder) != identity:
+    # A changed list is like a root that makes other calls than before.
+    if holder is None or marks.identity_in(holder)._replace(items=identity.items) != identity:
         return None
     record = record_in(holder)
     earlier = record.carried if record and record.carried else Carried({}, {})
@@ -58,7 +59,7 @@ async def replace_by_placeholder(
 async def move_into_root(tx: Transaction, record: Record) -> None:
     """Move the record from the placeholder to the root, if this is the transaction that enqueues the root."""
     for task in [tx.records[task_id] for task_id in tx.new]:
-        if task is not None and task.key == marks.ROOT_KEY:
+        if task is not None and task.key == marks.ROOT_KEY and not task.is_input:
             metadata = task.metadata | {OWN_METADATA: record.to_text()}
             tx.put(changed(task, metadata_text=json_text.encode(metadata, sort_keys=True)))
             tx.remove(_PLACEHOLDER)

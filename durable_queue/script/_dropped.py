@@ -45,7 +45,7 @@ def lines_about(run: StoredRun, forgotten: dict[str, Forgotten], messages: Messa
     for function, (count, calls, _) in dropped.items():
         yield visible(
             f"Beginning anew has dropped at least {describe_count(count, 'unfinished call')} of {function}, "
-            "which the root did not ask for again."
+            f"which the {'list' if run.is_list else 'root'} did not ask for again."
         )
         if is_on_terminal():
             made = {with_arguments(one, run, messages) for one in run.tasks.values() if one.type == function}
@@ -53,7 +53,9 @@ def lines_about(run: StoredRun, forgotten: dict[str, Forgotten], messages: Messa
             yield from (f"  {call}" for call in shown)
             if shown and count > len(shown):
                 yield f"  and {count - len(shown):,} more"
-    if dropped:
+    if dropped and run.is_list:
+        yield "That is fine if you have removed or corrected them."
+    elif dropped:
         yield (
             "That is fine if you have removed or corrected them. If the root has an effect of its own, such as "
             "emptying an inbox, give it rerun_interrupted=False."

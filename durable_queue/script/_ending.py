@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from durable_queue._core.operations import REOPENABLE
 from durable_queue._operator.display import describe_count, label
 from durable_queue.blocking import BlockingQueue
 from durable_queue.errors import QueueStateError, TaskFailedError
 from durable_queue.script._failures import FailureList
+from durable_queue.script._marks import LIST
 from durable_queue.script._messages import Messages, advice, is_on_terminal, next_run_repeats, say
 from durable_queue.script._stored_run import StoredRun
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -45,19 +47,19 @@ class Ending:
             heading = f"The run has gone on without {describe_count(len(tolerated), 'task')}:"
             listing = FailureList(heading, tolerated, run, self.messages)
             say("\n".join([listing.text(with_data=with_data), *listing.hints()]))
-        unfinished = [task for task in run.tops if task.status is not TaskStatus.COMPLETED]
+        unfinished = [self._shown_for(task) for task in run.tops if task.status is not TaskStatus.COMPLETED]
         if not unfinished:
             if repeated := self._uncached_successes_beside(tolerated):
                 say(next_run_repeats(repeated))
             return
-        failures = run.fatal_failures()
+        failures = [task for task in run.fatal_failures() if task.type != LIST]
         unsafe = list(filter(run.needs_manual_retry, failures))
         active = next((task for task in unfinished if task.status in ACTIVE_STATUSES), None)
         error = (
             self._stuck(active) if active else self._failed(unfinished[0], needs_manual_retry=bool(unsafe))
         )
         if failures:
-            count = f"{len(failures):,} of {describe_count(len(run.tasks), 'task')} failed"
+            count = f"{len(failures):,} of {describe_count(run.total, 'task')} failed"
             listing = FailureList(f"{count}:", failures, run, self.messages)
             if with_data:
                 say(listing.text(with_data=True))
@@ -69,6 +71,15 @@ class Ending:
         if unsafe:
             error.add_note(self.messages.manual_retry(unsafe))
         raise error
+
+    def _shown_for(self, top: StoredTask) -> StoredTask:
+        """Return the task that an error names: in place of a hidden root, the first item that keeps it back."""
+        if top.type != LIST:
+            return top
+        items = filter(None, map(self.run.tasks.get, top.depends_on))
+        if top.status in ACTIVE_STATUSES:
+            return next((one for one in items if one.status in ACTIVE_STATUSES), top)
+        return next((one for one in items if one.status in REOPENABLE and not top.tolerates(one.id)), top)
 
     def _uncached_successes_beside(self, failures: Sequence[StoredTask]) -> list[StoredTask]:
         """Return the completed calls of the uncached functions that have these failures, except for parents."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
@@ -17,13 +17,13 @@ from durable_queue.errors import DurableQueueError
 from durable_queue.functions._methods import TaskMethod
 
 
-def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]) -> None:
-    """Register the functions of a call and of its inputs, and the task functions beside them.
+def register_functions(queue: BlockingQueue, registry: Registry, calls: Sequence[Call[Any]]) -> None:
+    """Register the functions of some calls and of their inputs, and the task functions beside them.
 
     A function that cannot be registered raises its error only when a call of it is enqueued. A script may well
     import functions that this run does not use.
     """
-    own = list(dict.fromkeys(_declarations_in(call)))
+    own = list(dict.fromkeys(_declarations_in(calls)))
     forms: dict[Declaration, list[Any]] = {declaration: [] for declaration in own}
     for declaration, function in (found for one in own for found in _functions_beside(one)):
         if function not in forms.setdefault(declaration, []):
@@ -40,9 +40,9 @@ def register_functions(queue: BlockingQueue, registry: Registry, call: Call[Any]
             registry.note_refusal(str(declaration), error)
 
 
-def _declarations_in(call: Call[Any]) -> Iterator[Declaration]:
-    """Yield the function of a call, and then those of the calls whose outputs it takes at any depth."""
-    calls, seen = [call], {call}
+def _declarations_in(given: Sequence[Call[Any]]) -> Iterator[Declaration]:
+    """Yield the functions of some calls, and then those of the calls whose outputs they take at any depth."""
+    calls, seen = list(given), set(given)
     for one in calls:
         if isinstance(one.function, Declaration):
             yield one.function

@@ -15,6 +15,7 @@ from typing import Any, TypeVar, cast
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.caching.cache import Comparison
+from durable_queue._util.templates import Results
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
 from durable_queue.errors import QueueClosedError, StorageError
@@ -107,6 +108,11 @@ class Internals:
             return False
 
         return self.write(look)
+
+    def task_with_results(self, task_id: str) -> tuple[StoredTask, Results]:
+        """Return a task that has ended, and the stored results that it takes as arguments."""
+        task = self._queue.wait(task_id)
+        return task, self._queue.call(argument_results(self._engine.storage, task))
 
     def compare_with_cache(self, tasks: Sequence[StoredTask]) -> Comparison:
         """Return which of some completed, cached tasks would not get the same result from the cache now."""

@@ -34,15 +34,22 @@ ENTRY = "durable_queue.run"
 ROOT_KEY = "run"
 """The key of the root, by which a person can name it in a command."""
 
+LIST = "durable_queue.list"
+"""The type of the hidden root of a list of calls."""
+
 RETURNED = "returned"
 """The value of the entry on the root of a run that has returned its result."""
 
 
 class Identity(NamedTuple):
-    """What a run is known by: a digest of its function and arguments, and one of its working directory."""
+    """What a run is known by: a digest of its function and arguments, and one of its working directory.
+
+    For a list, `call` is `LIST` and `items` is the digest.
+    """
 
     call: str
     folder: str
+    items: str = ""
 
 
 def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Identity:
@@ -55,14 +62,14 @@ def identity_of(call: Call[Any], registry: Registry, clock: QueueClock) -> Ident
 
 def mark_for(identity: Identity) -> str:
     """Return the value of the entry for a new run."""
-    return " ".join(identity)
+    return " ".join(filter(None, identity))
 
 
 def identity_in(task: StoredTask) -> Identity:
     """Return the identity of the unfinished run that has this task."""
-    # Release 0.4.0 has put the digests of an instance behind these two.
-    call, folder, *_ = f"{mark_of(task) or ''} ".split(" ")
-    return Identity(call, folder)
+    # Release 0.4.0 has put the digests of an instance behind the folder.
+    call, folder, items, *_ = f"{mark_of(task) or ''}  ".split(" ")
+    return Identity(call, folder, items if call == LIST else "")
 
 
 def _digest(value: object) -> str:

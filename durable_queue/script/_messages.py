@@ -14,7 +14,7 @@ from durable_queue._engine.registry.registry import Registry
 from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
 from durable_queue._util.storage_faults import advice_on_fault, fault_of, with_cause
 from durable_queue.errors import QueueInUseError, QueueStateError, StorageError
-from durable_queue.script._marks import ROOT_KEY
+from durable_queue.script._marks import LIST, ROOT_KEY
 from durable_queue.script._stored_run import StoredRun
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -46,7 +46,7 @@ def is_on_terminal() -> bool:
 
 def continuing(root: StoredTask, run: StoredRun) -> str:
     """Return the line of a run that goes on."""
-    done, total = len(run.completed()), len(run.tasks)
+    done, total = len(run.completed()), run.total
     verb = "is" if 1 in (done, total) else "are"
     line = f"Continuing the run of {_began(root)}: {done:,} of {describe_count(total, 'task')} {verb} done"
     if not (done or run.parents or run.has_spawned):
@@ -205,6 +205,13 @@ class Messages:
             kept: what would be forgotten.
             where: what `elsewhere` returns; empty if the working directory is the same.
         """
+        if root.type == LIST:
+            return QueueStateError(
+                f"this storage has an unfinished run of another list of calls, begun at {_began(root)}{where}. "
+                f"Beginning anew would forget {kept}. Finish that run with its list as it was, pass fresh=True to "
+                "give it up, or use another file. To get past a call that always fails, let its function catch the "
+                "error. A changed list keeps only the results of calls that have completed with cache or cache_by"
+            )
         call = self.call(root, StoredRun((), self.registry))
         return QueueStateError(
             f"this storage has an unfinished run of another call: {call}, begun at {_began(root)}{where}. "
@@ -244,7 +251,7 @@ class Messages:
 
     def with_gone_functions(self, error: QueueStateError, run: StoredRun) -> QueueStateError:
         """Return a refusal, with a note if the run has functions that are not registered."""
-        if gone := sorted({task.type for task in run.tasks.values()} - self.registry.types.keys()):
+        if gone := sorted({task.type for task in run.tasks.values()} - {LIST, *self.registry.types}):
             error.add_note(if_renamed(gone))
         return error
 

@@ -21,9 +21,13 @@ Progress: TypeAlias = Callable[[dict[TaskStatus, int]], object] | bool | None
 Tick: TypeAlias = Callable[[], None]
 """Shows the progress as it is now."""
 
+_Counter: TypeAlias = Callable[[], dict[TaskStatus, int]]
+
 
 @contextmanager
-def showing(progress: Progress, queue: BlockingQueue, title: str, hits: int) -> Iterator[Tick]:
+def showing(
+    progress: Progress, queue: BlockingQueue, title: str, hits: int, hidden_root: str | None
+) -> Iterator[Tick]:
     """Show the progress of a run inside the block.
 
     Args:
@@ -31,15 +35,37 @@ def showing(progress: Progress, queue: BlockingQueue, title: str, hits: int) -> 
         queue: has the run, and is still paused.
         title: what stands before a bar.
         hits: how many tasks the cache has completed so far.
+        hidden_root: the id of the root if it is not to be counted.
     """
+    count = queue.counts if hidden_root is None else _counter_without(hidden_root, queue)
     if callable(progress):
-        yield _reporter(progress, queue)
+        yield _reporter(progress, count)
     elif (
         sys.stderr is not None and (_has_screen() if progress is None else progress) and (bar := _bar(title))
     ):
-        yield from _drawing(queue, bar, hits)
+        yield from _drawing(queue, count, bar, hits)
     else:
         yield lambda: None
+
+
+def _counter_without(root_id: str, queue: BlockingQueue) -> _Counter:
+    status: TaskStatus | None = None
+    last_resting: dict[TaskStatus, int] = {}
+
+    def count() -> dict[TaskStatus, int]:
+        nonlocal status, last_resting
+        counts = queue.counts()
+        # The root of a long list is slow to read. It rests in one of these statuses while its items run.
+        resting = {one: counts[one] for one in (TaskStatus.WAITING, TaskStatus.CANCELLED)}
+        if status not in resting or resting != last_resting:
+            root = queue.get_task(root_id)
+            before, status, last_resting = status, root.status if root else None, resting
+            if status is not before:
+                # The counts may be from before that change.
+                return count()
+        return {one: number - (one is status) for one, number in counts.items()}
+
+    return count
 
 
 def _has_screen() -> bool:
@@ -47,11 +73,11 @@ def _has_screen() -> bool:
     return hasattr(shell, "kernel") or is_on_terminal()
 
 
-def _reporter(report: Callable[[dict[TaskStatus, int]], object], queue: BlockingQueue) -> Tick:
+def _reporter(report: Callable[[dict[TaskStatus, int]], object], count: _Counter) -> Tick:
     reported: dict[TaskStatus, int] = {}
 
     def tick() -> None:
-        if (counts := queue.counts()) != reported:
+        if (counts := count()) != reported:
             reported.update(counts)
             report(counts)
 
@@ -66,13 +92,13 @@ def _bar(title: str) -> Bar | None:
     return Bar(title)
 
 
-def _drawing(queue: BlockingQueue, bar: Bar, hits: int) -> Iterator[Tick]:
-    counts = queue.counts()
+def _drawing(queue: BlockingQueue, count: _Counter, bar: Bar, hits: int) -> Iterator[Tick]:
+    counts = count()
 
     def tick() -> None:
         nonlocal counts, hits
         hits += sum(isinstance(event, TaskCompleted) and event.skipped for event in completions.take())
-        counts = queue.counts()
+        counts = count()
         bar.show(counts, hits)
 
     with queue.subscribe(TaskCompleted, buffer=sys.maxsize) as completions, bar.on_screen():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry.registry import Registry
 from durable_queue.blocking import BlockingQueue
+from durable_queue.script._marks import LIST
 from durable_queue.script._messages import if_renamed
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -34,4 +35,5 @@ def _gone_functions(queue: BlockingQueue, registry: Registry) -> dict[str, Store
     while page := queue.get_tasks(status=TaskStatus.COMPLETED, limit=_PAGE, after=after):
         found |= {one.type: one for one in page if one.type not in registry.types and one.children is None}
         after = page[-1]
+    found.pop(LIST, None)
     return found

@@ -8,11 +8,11 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
@@ -42,9 +42,8 @@ from durable_queue.script._waiting import Waiting
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
+    from durable_queue.script._lists import CallList
     from durable_queue.script._resuming import GoingOn
-
-T = TypeVar("T")
 
 _REFUSED_OPTIONS = {
     "retention": "it deletes the tasks of the last run itself",
@@ -59,21 +58,22 @@ _PAGE = 100
 
 
 def run_to_end(
-    call: Call[T],
+    call: Call[Any] | Sequence[Any],
     storage: object,
     *,
     tasks: Iterable[object] | ModuleType | None,
     fresh: bool,
     progress: Progress,
     options: Mapping[str, Any],
-) -> T:
+) -> Any:
     """Do what `run` promises."""
-    _check_arguments(call, fresh, progress, options)
+    _check_call(call)
+    _check_options(fresh, progress, options)
     opened, file = storage_for(storage)
     queue = ScriptQueue(opened, tasks=() if tasks is None else tasks, **options)
     session = Session(queue, file, options)
     try:
-        return cast(T, session.run(call, finds_functions=tasks is None, fresh=fresh, progress=progress))
+        return session.run(call, finds_functions=tasks is None, fresh=fresh, progress=progress)
     except QueueClosedError as error:
         # A task that calls `sys.exit` ends the script, as the plain function would.
         if isinstance(error.__cause__, SystemExit | KeyboardInterrupt):
@@ -88,7 +88,17 @@ def run_to_end(
         queue.close(grace=options.get("stop_grace"))
 
 
-def _check_arguments(call: object, fresh: object, progress: object, options: Mapping[str, Any]) -> None:
+def _check_call(call: object) -> None:
+    if isinstance(call, list | tuple):
+        for index, item in enumerate(call):
+            if not isinstance(item, Call | Output):
+                raise TypeError(
+                    f"run takes a list of calls or outputs, but the item at index {index} is of type "
+                    f"{type(item).__name__}; write run([function.bind(...), ...], ...)"
+                )
+        return
+    if isinstance(call, Iterator):
+        raise TypeError(f"run takes a call or a list, not {type(call).__name__}; write run(list(...), ...)")
     if isinstance(call, Output):
         raise TypeError(
             "run takes a call, not an output; write run(function.bind(...), ...), with .bind and without .output"
@@ -101,6 +111,9 @@ def _check_arguments(call: object, fresh: object, progress: object, options: Map
         )
     if call.enqueue_options.get("key") is not None:
         raise TypeError("a run is known by its function and arguments; leave out the key")
+
+
+def _check_options(fresh: object, progress: object, options: Mapping[str, Any]) -> None:
     check_kind(fresh, bool, "fresh", "a bool")
     if not (progress is None or isinstance(progress, bool) or callable(progress)):
         raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
@@ -129,14 +142,18 @@ class Session:
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
         self._waiting = Waiting(queue, self._internals, self._messages, options.get("gates") or {})
         self._has_explained_wait = False
+        self._list: CallList | None = None
 
-    def run(self, call: Call[Any], *, finds_functions: bool, fresh: bool, progress: Progress) -> Any:
-        """Return the result of a call."""
+    def run(
+        self, given: Call[Any] | Sequence[Any], *, finds_functions: bool, fresh: bool, progress: Progress
+    ) -> Any:
+        """Return the result of a call, or the results of a list."""
+        if not (given or fresh):
+            # An empty list names no functions, so nothing could tell whether the last run is safe to replace.
+            return []
         queue = self._queue
-        if finds_functions:
-            register_functions(queue, self._registry, call)
         # First, so that a call which cannot be stored leaves the last run as it is.
-        identity = marks.identity_of(call, self._registry, self._clock)
+        call, identity = self._root_for(given, finds_functions=finds_functions)
         self._check_before_start()
         self._start()
         program = Program(self._registry)
@@ -169,6 +186,20 @@ class Session:
         root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
         self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
         return self._finish(root_id, record, program, progress)
+
+    def _root_for(
+        self, given: Call[Any] | Sequence[Any], *, finds_functions: bool
+    ) -> tuple[Call[Any], marks.Identity]:
+        if isinstance(given, Call):
+            if finds_functions:
+                register_functions(self._queue, self._registry, [given])
+            return given, marks.identity_of(given, self._registry, self._clock)
+        from durable_queue.script._lists import CallList
+
+        self._list = CallList(given, self._internals)
+        if finds_functions:
+            register_functions(self._queue, self._registry, self._list.calls)
+        return self._list.make_root(self._queue)
 
     def _add_to_writes(self, recorder: Recorder, record: Record, tasks: Collection[StoredTask]) -> None:
         """Have each write keep the record up to date, and give out the idempotency keys that the record has."""
@@ -297,9 +328,15 @@ class Session:
         hits: int = 0,
         not_taken_up: Sequence[str] = (),
     ) -> Any:
-        root = self._queue.get_task(root_id)
+        if self._list:
+            functions = {self._registry.of(call).name for call in self._list.calls}
+            title = functions.pop() if len(functions) == 1 else "tasks"
+        else:
+            title = root.type if (root := self._queue.get_task(root_id)) else ""
         try:
-            with showing(progress, self._queue, visible(root.type if root else ""), hits) as tick:
+            with showing(
+                progress, self._queue, visible(title), hits, root_id if self._list else None
+            ) as tick:
                 self._work(tick)
         except KeyboardInterrupt:
             # A storage that fails may lack the last results.
@@ -309,7 +346,7 @@ class Session:
         counts = self._queue.counts()
         if counts[TaskStatus.COMPLETED] < sum(counts.values()) or record.carried:
             self._report(record, program, not_taken_up)
-        result = self._queue.result(root_id)
+        result = self._list.results(root_id) if self._list else self._queue.result(root_id)
         self._internals.call_before_writes(None)
         self._internals.write(partial(marks.mark_returned, root_id=root_id, lasting=record.lasting_text()))
         return result

@@ -13,7 +13,7 @@ from durable_queue._engine import notices
 from durable_queue._engine.caching.by_value import identify
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._util.templates import Results
-from durable_queue.script._marks import RETURNED, ROOT_KEY, Identity, identity_in, mark_of
+from durable_queue.script._marks import LIST, RETURNED, ROOT_KEY, Identity, identity_in, mark_of
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
@@ -28,6 +28,8 @@ class StoredRun:
         tasks: by id, oldest first.
         tops: the root and the spawned tasks. All others are there only because a task takes their output.
         root: the task of the call; None if there was no run, or if somebody has deleted that task.
+        is_list: whether the root is the hidden one of a list.
+        total: the number of tasks, without a hidden root.
     """
 
     def __init__(self, tasks: Iterable[StoredTask], registry: Registry) -> None:
@@ -35,6 +37,8 @@ class StoredRun:
         self.tasks = {task.id: task for task in tasks}
         self.tops = [task for task in self.tasks.values() if task.parent_id is None and not task.is_input]
         self.root = next((task for task in self.tops if task.key == ROOT_KEY), None)
+        self.is_list = self.root is not None and self.root.type == LIST
+        self.total = len(self.tasks) - self.is_list
 
     @property
     def unfinished_root(self) -> StoredTask | None:
@@ -106,8 +110,8 @@ class StoredRun:
         return all(task is not self.root and self.may_have_effect(task) for task in unfinished)
 
     def completed(self) -> list[StoredTask]:
-        """Return the tasks that have completed."""
-        return [one for one in self.tasks.values() if one.status is TaskStatus.COMPLETED]
+        """Return the tasks that have completed, without a hidden root."""
+        return [one for one in self.tasks.values() if one.status is TaskStatus.COMPLETED and one.type != LIST]
 
     def uncompleted(self) -> list[StoredTask]:
         """Return the tasks that have not completed."""

@@ -19,6 +19,7 @@ from durable_queue._engine.registry.registry import Registry
 from durable_queue.retry import RetryPolicy
 from durable_queue.script._edits.large_values import LargeValues
 from durable_queue.script._edits.outline import Outline
+from durable_queue.script._marks import LIST
 from durable_queue.script._record import FunctionRecord, Record
 from durable_queue.tasks import StoredTask
 
@@ -36,7 +37,7 @@ class Program:
     """
 
     def __init__(self, registry: Registry) -> None:
-        self._types = types = dict(registry.types)
+        self._types = types = {name: one for name, one in registry.types.items() if name != LIST}
         self._large: LargeValues = {}
         self.outlines: dict[str, Outline] = {}
         for name, one in types.items():

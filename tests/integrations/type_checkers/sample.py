@@ -34,6 +34,7 @@ from durable_queue import (
     TaskGraph,
     TaskId,
     TaskStatus,
+    run,
     task,
     testing,
 )
@@ -299,6 +300,13 @@ async def methods(blocking: BlockingQueue, uploader: Uploader) -> None:
     assert_type(blocking.enqueue(uploader.upload_all.bind(["a"])), TaskId[list[int]])
     assert_type(uploader.size.bind("a").output, int)
     uploader.upload.bind(1)  # error
+
+
+def scripts(urls: list[str]) -> None:
+    assert_type(run(crawl.bind("a"), "run.db"), int)
+    assert_type(run([fetch.bind(url) for url in urls], "run.db"), list[Page])
+    assert_type(run([fetch.bind(url).output_or(None) for url in urls], "run.db"), list[Page | None])
+    run(crawl, "run.db")  # error
 
 
 class DjangoTask:

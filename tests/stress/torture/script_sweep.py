@@ -85,7 +85,7 @@ class Workplace:
         expect("the faults of the file", found.faults, [])
         return found.stored
 
-    def run(self, root: Call[Any], kill: Kill | None) -> Ending:
+    def run(self, root: Call[Any] | list[Call[Any]], kill: Kill | None) -> Ending:
         """Run a script in a process of its own."""
         output, result, noted = self._folder / "output.txt", self._work / "result", self._work / script.CALLS
         noted.write_text("")
@@ -114,7 +114,7 @@ class Workplace:
                 expect(target.name, target.exists() and target.read_text(), text.upper())
         return False
 
-    def _script(self, root: Call[Any], death: Death) -> None:
+    def _script(self, root: Call[Any] | list[Call[Any]], death: Death) -> None:
         signal.alarm(LONGEST)
         os.chdir(self._work)
         death.watch()

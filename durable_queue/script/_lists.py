@@ -1,0 +1,68 @@
+"""Runs a list of calls as the inputs of a hidden root, which holds the mark and the record of the run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import islice
+from typing import Any
+
+from durable_queue._engine import notices
+from durable_queue._engine.drafting import Drafter, Drafting
+from durable_queue._engine.methods.enqueue import listed_nodes
+from durable_queue._util.json_text import OUTPUTS
+from durable_queue.blocking import BlockingQueue
+from durable_queue.calls import Call, Output, source_of
+from durable_queue.functions import task
+from durable_queue.script._internals import Internals
+from durable_queue.script._marks import LIST, Identity, identity_of
+
+
+@task(type=LIST)
+async def _root(items: dict[str, Any]) -> None:
+    """Return nothing, because one result could keep neither the types of all items nor their total size."""
+
+
+class CallList:
+    """The list that was given to `run`.
+
+    The root knows each item by its rank among the sorted calls. So an unfinished run can go on with the same calls in
+    another order, as a set or the listing of a folder may give them.
+    """
+
+    def __init__(self, items: Sequence[Call[Any] | Output], internals: Internals) -> None:
+        self._internals = internals
+        self._sources = [source_of(item) if isinstance(item, Output) else (item, ()) for item in items]
+        self._ranks: list[str] = []
+        self.calls = [call for call, _ in self._sources]
+
+    def make_root(self, queue: BlockingQueue) -> tuple[Call[None], Identity]:
+        """Return the call of the root and the identity of the run; raise what `enqueue` would raise for an item."""
+        registry, clock = self._internals.registry, self._internals.clock
+        queue.register(_root)
+        # The root does not look at its arguments, so they may arrive as plain JSON.
+        registry.types[LIST].notices.given.add(notices.JSON)
+        drafts = Drafting(Drafter(registry, clock), listed_nodes(self.calls, {}), clock.now())
+        texts = [(one.record.type, one.record.payload_text) for one in islice(drafts, len(self.calls))]
+        order = sorted(range(len(texts)), key=texts.__getitem__)
+        rank_of = {index: str(rank) for rank, index in enumerate(order)}
+        self._ranks = [rank_of[index] for index in range(len(texts))]
+        # The real defaults need not be stored. None would give `output_or` the same identity as `output`.
+        outputs = [call.output_or(0) if default else call.output for call, default in self._sources]
+        digests = identity_of(
+            _root.bind({rank_of[index]: outputs[index] for index in order}), registry, clock
+        )
+        root = _root.bind(dict(zip(self._ranks, outputs, strict=True)))
+        return root, Identity(LIST, digests.folder, digests.call)
+
+    def results(self, root_id: str) -> list[Any]:
+        """Return the result of each item, or its default if it has failed."""
+        root, results = self._internals.task_with_results(root_id)
+        id_of = {rank: task_id for task_id, _, rank in root.payload.get(OUTPUTS, ())}
+        values = []
+        for rank, (_, default) in zip(self._ranks, self._sources, strict=True):
+            if id_of[rank] in results:
+                text, facts, function = results[id_of[rank]]
+                values.append(self._internals.registry.decode_result(function, text, facts))
+            else:
+                values.append(default[0])
+        return values

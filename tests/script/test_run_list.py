@@ -1,0 +1,278 @@
+"""`run` with a list of calls."""
+
+import os
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+from traceback import format_exception
+
+import pytest
+
+from durable_queue import (
+    FakeQueueClock,
+    ManualGate,
+    MemoryQueueStorage,
+    PayloadError,
+    QueueStateError,
+    TaskContext,
+    TaskFailedError,
+    TaskStatus,
+    UnknownTaskTypeError,
+    run,
+    task,
+)
+from durable_queue.script._marks import LIST
+from tests.script import world
+from tests.script.functions import each, join, spawner, upper
+
+
+@dataclass
+class Receipt:
+    total: Decimal
+    at: datetime
+    files: tuple[Path, ...]
+
+
+@task
+def copy(receipt: Receipt) -> Receipt:
+    return receipt
+
+
+@task
+def pairs() -> dict[int, set[bytes]]:
+    return {1: {b"a"}}
+
+
+@task
+def nothing():
+    pass
+
+
+@task(cache=True)
+def ask(word: str) -> str:
+    world.enter(word)
+    return word.upper()
+
+
+@task(cache_by=lambda word: word)
+def send(word: str) -> str:
+    world.enter(word)
+    return word.upper()
+
+
+@task(cache_by=lambda word: word)
+def pay(word: str) -> None:
+    world.calls.append(f"~{word} {TaskContext.current().idempotency_key}")
+    world.enter(word)
+
+
+@task(retries=2)
+def third_time() -> int:
+    if (attempt := TaskContext.current().attempt) < 3:
+        raise ValueError
+    return attempt
+
+
+@task(requires={"door"})
+def behind_door() -> None:
+    pass
+
+
+@task
+def megabytes(count: int) -> str:
+    return "x" * count * 2**20
+
+
+@task(run_in="process")
+def process_id() -> int:
+    return os.getpid()
+
+
+def calls(function, words):
+    return [function.bind(word) for word in words]
+
+
+def fail(items, store, broken, **options):
+    """Run a list in which one word fails, and return the error."""
+    world.broken.add(broken)
+    with pytest.raises(TaskFailedError) as caught:
+        run(items, store, **options)
+    world.broken.clear()
+    return caught.value
+
+
+def test_each_result_has_its_place_and_its_type(store, caplog):
+    """S30.21: the functions are of two modules."""
+    receipt = Receipt(Decimal("1.10"), datetime(2026, 1, 1, tzinfo=UTC), (Path("a"),))
+    items = [pairs.bind(), copy.bind(receipt).output, each.bind(["a"]), nothing.bind().output_or(1)]
+    assert repr(run(items, store)) == repr([{1: {b"a"}}, receipt, ["A"], None])
+    assert run([], store) == run([], store, fresh=True, progress=True) == []
+    assert caplog.text == ""
+
+
+def test_the_calls_start_in_the_order_of_the_list():
+    """S30.21."""
+    assert run(tuple(calls(upper, "cab")), MemoryQueueStorage()) == ["C", "A", "B"]
+    assert world.calls == ["c", "a", "b"]
+
+
+def test_one_call_is_one_task_and_so_is_one_key(store):
+    """S30.21."""
+    one = upper.bind("a")
+    keyed = [call.options(key="run") for call in calls(upper, "cc")]
+    items = [join.bind([one.output]), one, one, *calls(upper, "bb"), *keyed]
+    assert run(items, store) == list("AAABBCC")
+    assert world.taken() == ["a", "b", "b", "c", "join"]
+
+
+def test_a_default_may_be_any_value(store, capsys):
+    """S30.6, S30.21."""
+    world.broken.add("a")
+    assert run([call.output_or(ValueError) for call in calls(upper, "ab")], store) == [ValueError, "B"]
+    assert "gone on without 1 task" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("item", ["A", None, upper, [upper.bind("a")]])
+def test_any_other_item_is_refused_before_the_file_is_made(item):
+    """S30.21."""
+    with pytest.raises(TypeError, match=f"index 1 is of type {type(item).__name__}"):
+        run([upper.bind("a"), item], "run.db")
+    assert not Path("run.db").exists()
+
+
+def test_other_mistakes_are_named():
+    """S30.21."""
+    with pytest.raises(TypeError, match=r"not generator; write run\(list"):
+        run((upper.bind(word) for word in "ab"), MemoryQueueStorage())
+    with pytest.raises(PayloadError, match="in call 2 of 'upper'"):
+        run(calls(upper, ["b", object(), "a"]), MemoryQueueStorage())
+    with pytest.raises(UnknownTaskTypeError, match="ask is not registered"):
+        run([upper.bind("a"), ask.bind("b")], MemoryQueueStorage(), tasks=[upper])
+
+
+def test_a_failure_names_its_item_and_the_next_run_goes_on_in_any_order(store, capsys, caplog):
+    """S30.3, S30.6, S30.21."""
+    error = fail(calls(upper, "abc"), store, "a", progress=True)
+    assert error.task.payload == {"word": "a"}
+    assert error.__notes__[0].startswith("1 of 3 tasks failed")
+    assert "secret text about a" in str(error.__cause__)
+    assert world.taken() == ["a", "b", "c"]
+
+    assert run(calls(upper, "cab"), store, tasks=[upper], progress=True) == ["C", "A", "B"]
+    assert world.taken() == ["a"]
+    said = capsys.readouterr().err
+    for words in ("2 of 3 tasks completed", "2 of 3 tasks are done", "\n3 tasks completed", "upper"):
+        assert words in said
+    assert "cancelled" not in said
+    assert LIST not in said + caplog.text + "".join(format_exception(error))
+
+
+def test_the_error_is_not_about_a_tolerated_item():
+    """S30.21."""
+    items = [upper.bind("a").output_or(""), each.bind(["a"])]
+    error = fail(items, MemoryQueueStorage(), "a")
+    assert (error.task.type, error.cause.type) == ("each", "upper")
+
+
+def test_a_run_that_is_stuck_explains_its_item():
+    """S30.6, S30.21."""
+    gate = ManualGate()
+    gate.close()
+    with pytest.raises(QueueStateError, match=r"cannot go on\. behind_door .*'door'"):
+        run([upper.bind("a"), behind_door.bind()], MemoryQueueStorage(), gates={"door": gate})
+
+
+@pytest.mark.parametrize("function", [ask, send])
+@pytest.mark.parametrize(("words", "called"), [("abc", "b"), ("ac", ""), ("dcba", "bd"), ("", "")])
+def test_a_changed_list_repeats_no_cached_call(function, words, called):
+    """S30.5, S30.21."""
+    store = MemoryQueueStorage()
+    fail(calls(function, "abc"), store, "b")
+    world.taken()
+    assert run(calls(function, words), store) == list(words.upper())
+    assert world.taken() == list(called)
+
+
+def test_a_changed_list_does_not_repeat_uncached_calls_unless_asked(store):
+    """S30.5, S30.21."""
+    fail(calls(upper, "abc"), store, "b")
+    world.taken()
+    for other in calls(upper, "ac"), [call.output_or(None) for call in calls(upper, "abc")], upper.bind("a"):
+        with pytest.raises(QueueStateError, match=r"another list .* 2 completed tasks.*fresh=True") as caught:
+            run(other, store)
+        assert LIST not in "".join(format_exception(caught.value))
+    assert world.taken() == []
+    assert run(calls(upper, "ac"), store, fresh=True) == ["A", "C"]
+
+
+def test_a_changed_list_keeps_the_idempotency_keys_and_tells_of_dropped_calls(store, capsys):
+    """S30.17, S30.18, S30.21."""
+    world.broken.add("a")
+    fail(calls(pay, "ab"), store, "b")
+    key = world.taken()[-1]
+    run([pay.bind("b"), upper.bind("c").options(key="run")], store)
+    assert world.taken() == ["b", "c", key]
+    said = capsys.readouterr().err
+    assert "1 unfinished call of pay, which the list did not ask for" in said
+    assert "root" not in said
+
+
+@pytest.mark.parametrize(("function", "words"), [(upper, "ba"), (ask, "b")])
+def test_a_crash_just_before_the_return_loses_nothing(function, words, store, monkeypatch):
+    """S30.21: the completed root is no work that would be repeated."""
+    with monkeypatch.context() as patched:
+        patched.setattr("durable_queue.script._lists.CallList.results", lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            run(calls(function, "ab"), store)
+    assert run(calls(function, words), store) == list(words.upper())
+    assert world.taken() == ["a", "b"]
+
+
+def test_an_ignored_edit_is_named(edited):
+    """S30.13, S30.21."""
+    source = "@task\ndef f(word: str) -> str:\n    world.enter(word)\n    return word"
+    fail(calls(edited.load(source).f, "ab"), edited.storage, "b")
+    second = edited(f"{source} * 2", "[f.bind('a'), f.bind('b')]")
+    assert second.result == ["a", "bb"]
+    assert second.lines[0].startswith("f has been edited, but the finished calls of f are not repeated.")
+
+
+def test_the_root_is_not_taken_for_a_renamed_function(edited):
+    """S30.2, S30.21."""
+    source = "@task\ndef f() -> None: ...\n"
+    edited(source, "[f.bind()]")
+    source += "@task(cache_by=lambda items: items)\ndef g(items: int) -> None: ..."
+    assert edited(source, "g.bind(1)").warnings == []
+
+
+def test_the_counts_leave_out_the_root(store):
+    """S30.21."""
+    seen = []
+    fail(calls(upper, "abc"), store, "b", progress=seen.append)
+    assert seen[-1][TaskStatus.FAILED] == 1
+    run(calls(upper, "abc"), store, progress=seen.append)
+    assert seen[0][TaskStatus.PENDING] == seen[-1][TaskStatus.COMPLETED] == 3
+    for counts in seen:
+        assert sum(counts.values()) == 3
+        assert counts[TaskStatus.WAITING] == counts[TaskStatus.CANCELLED] == 0
+
+
+def test_the_run_waits_for_retries_delays_and_spawned_tasks():
+    """S30.1, S30.21."""
+    items = [third_time.bind(), spawner.bind(["a"]).options(delay=3600)]
+    assert run(items, MemoryQueueStorage(), clock=FakeQueueClock()) == [3, "spawned"]
+    assert world.taken() == ["a", "spawner"]
+
+
+@pytest.mark.medium
+def test_the_results_together_may_exceed_the_limit_of_one():
+    """S30.21."""
+    assert list(map(len, run(calls(megabytes, [9, 9]), MemoryQueueStorage()))) == [9 * 2**20] * 2
+
+
+@pytest.mark.medium
+def test_an_item_may_run_in_a_process():
+    """S30.21."""
+    [found] = run([process_id.bind()], MemoryQueueStorage())
+    assert found not in (None, os.getpid())
