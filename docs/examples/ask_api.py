@@ -57,12 +57,6 @@ def ask(text: str) -> dict[str, str]:
     return {"answer": response.raise_for_status().json()["answer"]}
 
 
-@task
-def ask_all(texts: list[str]) -> list[dict[str, str]]:
-    """Return the new cells of all rows."""
-    return [ask.bind(text).output_or({"error": "no answer yet, run again"}) for text in texts]
-
-
 def main() -> None:
     """Read the rows, ask the API, and write the rows with their answers."""
     parser = argparse.ArgumentParser(description="Ask an API about each row of a CSV file.")
@@ -79,8 +73,8 @@ def main() -> None:
         parser.error(f'{arguments.source} has no column "text"')
 
     gate = PollingGate(lambda: time.monotonic() >= paused_until, every=0.5)
-    call = ask_all.bind([row["text"] for row in rows])
-    replies = run(call, "answers.db", gates={"api": gate}, max_concurrent_tasks=4)
+    calls = [ask.bind(row["text"]).output_or({"error": "no answer yet, run again"}) for row in rows]
+    replies = run(calls, "answers.db", gates={"api": gate}, max_concurrent_tasks=4)
 
     with arguments.target.open("w", encoding="utf-8-sig", newline="") as file:
         writer = csv.DictWriter(file, [*columns, "answer", "error"])

@@ -18,12 +18,9 @@ def thumbnail(photo: Path, target: Path) -> Path:
     return target
 
 
-@task
-def album(folder: Path, out: Path) -> list[Path]:
-    out.mkdir(exist_ok=True)
-    return [thumbnail.bind(photo, out / photo.name).output for photo in sorted(folder.glob("*.jpg"))]
-
-
 if __name__ == "__main__":
     folder = Path(sys.argv[1])
-    print(*run(album.bind(folder, folder / "small"), "album.db", max_concurrent_tasks=4), sep="\n")
+    out = folder / "small"
+    out.mkdir(exist_ok=True)
+    calls = [thumbnail.bind(photo, out / photo.name) for photo in sorted(folder.glob("*.jpg"))]
+    print(*run(calls, "album.db", max_concurrent_tasks=4), sep="\n")

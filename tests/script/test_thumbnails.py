@@ -148,7 +148,7 @@ def test_a_corrupt_photo_fails_alone_until_it_is_fixed(desk):
             printed, errors = process.communicate()
         assert (process.returncode, printed) == (1, "")
         assert "UnidentifiedImageError" in errors
-        assert "1 of 11 tasks failed:\n  1 call of thumbnail with" in errors
+        assert "1 of 10 tasks failed:\n  1 call of thumbnail with" in errors
         assert f"    thumbnail({Path('photos', '1.jpg')}," in errors
         assert desk.calls() == opened
 
