@@ -21,7 +21,6 @@ from durable_queue import (
     StoredTask,
     TaskCancelledError,
     TaskContext,
-    TaskStatus,
     task,
 )
 
@@ -81,7 +80,7 @@ def download(url: str) -> str:
 def status_of(task: StoredTask) -> str:
     """Return the word for the column "Status"."""
     if task.hold_reason == "requested" and not task.status.is_terminal:
-        return "pausing" if task.status is TaskStatus.RUNNING else "paused"
+        return "pausing" if task.status == "running" else "paused"
     return str(task.status)
 
 
@@ -160,7 +159,7 @@ class Downloads:
         """Show a hold or a release. No event tells of those, or of the end of an interrupted attempt."""
         while True:
             tasks = await self._read_rows()
-            if not any(task.held and task.status is TaskStatus.RUNNING for task in tasks):
+            if not any(task.held and task.status == "running" for task in tasks):
                 return
             await asyncio.sleep(0.1)
 
@@ -172,14 +171,14 @@ class Downloads:
                 self._is_failing, self.notice = False, ""
             for message in await queue.get_tasks(type="show"):
                 self.raised += 1
-                if message.status is not TaskStatus.CANCELLED:
+                if message.status != "cancelled":
                     await queue.cancel(message.id)
                 await queue.delete(message.id)
 
     def _details(self, task: StoredTask) -> str:
-        if task.status is TaskStatus.FAILED and task.last_failure:
+        if task.status == "failed" and task.last_failure:
             return task.last_failure.error
-        progress = self.queue.progress_of(task.id) if task.status is TaskStatus.RUNNING else None
+        progress = self.queue.progress_of(task.id) if task.status == "running" else None
         return task.result or (f"{progress.fraction:.0%}" if progress else "")
 
     def report(self, error: BaseException) -> None:

@@ -11,7 +11,6 @@ from tkinter import ttk
 from downloads import AT_ONCE, COLUMNS, DATABASE, MOST_AT_ONCE, NO_GRACE, Downloads
 
 from durable_queue import BlockingQueue, StorageError, stop_on_signals
-from durable_queue_sqlite import SqliteQueueStorage
 
 
 class Window(tk.Tk):
@@ -102,7 +101,7 @@ class Window(tk.Tk):
 
 def main() -> None:
     """Run until the window is closed."""
-    queue = BlockingQueue(SqliteQueueStorage(DATABASE), max_concurrent_tasks=AT_ONCE, standby=True)
+    queue = BlockingQueue(DATABASE, max_concurrent_tasks=AT_ONCE, standby=True)
     window = Window(queue)
     with ExitStack() as cleanup:
         cleanup.callback(queue.close, grace=NO_GRACE)

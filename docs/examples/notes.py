@@ -8,7 +8,6 @@ from pathlib import Path
 from urllib.request import Request, urlopen
 
 from durable_queue import BlockingQueue, DurableQueue, RetryPolicy, TaskStatus, task
-from durable_queue_sqlite import SqliteQueueStorage
 
 NOTE, DRAFT = Path("note.txt"), Path("note.new")
 BUSY = {429, 500, 502, 503, 504}  # an error without a status is retried too
@@ -31,12 +30,12 @@ async def save(queue: DurableQueue, text: str) -> None:
 
 
 async def describe(queue: DurableQueue) -> str:
-    tasks = await queue.get_tasks(newest_first=True, limit=2)  # the newest may wait behind the other
-    if not tasks or tasks[0].status is TaskStatus.COMPLETED:
+    tasks = await queue.get_tasks(newest_first=True, limit=1)
+    if not tasks or tasks[0].status == "completed":
         return "Uploaded" if tasks else ""
-    state = "Failed" if tasks[0].status.is_terminal else "Pending"
-    failure = tasks[-1 if tasks[0].status is TaskStatus.WAITING else 0].last_failure
-    return f"{state}: {failure.error}" if failure else state
+    why = await queue.explain(tasks[0].id)
+    failure = (why.cause or why).failure  # it may wait behind an older upload
+    return f"{why.short}: {failure.error}" if failure else why.short
 
 
 class Window(tk.Tk):
@@ -50,7 +49,7 @@ class Window(tk.Tk):
         if NOTE.exists():
             self.text.insert("1.0", text := NOTE.read_bytes().decode())
             last = queue.get_tasks(newest_first=True, limit=1)
-            if not last or last[0].status is TaskStatus.FAILED or last[0].payload != {"text": text}:
+            if not last or last[0].status == "failed" or last[0].payload != {"text": text}:
                 self.edited()
         self.text.edit_modified(False)
         self.text.bind("<<Modified>>", lambda _: self.edited() if self.text.edit_modified() else None)
@@ -73,7 +72,7 @@ class Window(tk.Tk):
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    with BlockingQueue(SqliteQueueStorage("notes.db"), tasks=[upload], stop_grace=2) as queue:
+    with BlockingQueue("notes.db", tasks=[upload], stop_grace=2) as queue:
         queue.purge(statuses={TaskStatus.COMPLETED, TaskStatus.FAILED}, older_than=7 * 86400)
         window = Window(queue)  # Tk aborts if the queue's thread collects the window, so keep a reference
         window.mainloop()

@@ -65,6 +65,10 @@ class Program:
         self.do("type", url)
         self.click("Add")
 
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
     def ends_cleanly(self):
         status = self.process.wait(DEADLINE)
         errors = self.process.stderr.read()

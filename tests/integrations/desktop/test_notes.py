@@ -64,10 +64,6 @@ class Notes(Program):
     def text(self):
         return self.do("look")["text"]
 
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-
 
 @pytest.fixture
 def start(tmp_path, offline, display):
@@ -87,7 +83,7 @@ def test_it_uploads_after_a_pause_and_once_a_minute(start, server):
     for key in "buy milk":
         notes.do("type", key)
         notes.do("wait", 2.5)
-    notes.says("Pending")
+    notes.says("Due in 1 s")
     assert server.texts == []
     notes.do("wait", 0.5)
     assert server.texts == ["buy milk"]
@@ -136,7 +132,7 @@ def test_a_hundred_edits_in_an_hour_offline_upload_two_versions(start, offline):
     for _ in range(100):
         notes.do("type", "x")
         notes.do("wait", 36)
-    notes.says("Pending: <urlopen error")
+    notes.says(" s: <urlopen error")
 
     offline.go_online()
     notes.do("wait", 30)
@@ -167,7 +163,7 @@ def test_after_a_refusal_the_current_text_is_uploaded(start, server):
     server.status = 429
     notes = start(at=300)
     notes.do("wait", 3)
-    notes.says("Pending: HTTP Error 429")
+    notes.says("Retrying in 30 s: HTTP Error 429")
     server.status = 204
     notes.do("wait", 30)
     notes.says("Uploaded")
