@@ -77,6 +77,7 @@ class Notifier:
         conditions: what the callers of `until` wait for.
         waits: who waits for a task, by its id.
         is_closed: whether the streams have ended.
+        writes: how many transactions have changed a task.
     """
 
     def __init__(self, clock: QueueClock) -> None:
@@ -88,6 +89,7 @@ class Notifier:
         self.waits: dict[str, set[Waiter]] = {}
         self._on_stored: Callable[[Transaction], None] | None = None
         self.is_closed = False
+        self.writes = 0
 
     def watch_writes(self, on_stored: Callable[[Transaction], None]) -> None:
         """Have a function called with each stored transaction. There can be one such function."""
@@ -107,6 +109,8 @@ class Notifier:
 
     def publish(self, tx: Transaction) -> None:
         """Deliver the events of a stored transaction, and end the waits for the tasks that it has ended."""
+        if tx.records:
+            self.writes += 1
         if self._subscriptions:
             # Copied first, because the garbage collector may remove a subscription at any time.
             wanted = sum(list(self._subscriptions.values()), ())

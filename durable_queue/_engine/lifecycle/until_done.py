@@ -41,6 +41,7 @@ class UntilDone:
         self._parts, self._writer, self._worker, self._lifecycle = parts, writer, worker, lifecycle
         self._expected_stops = lifecycle.stop_calls
         self._awaited: StoredTask | None = None
+        self._looked_at: tuple[int, int] | None = None
         self._waiting_ids: set[str] = set()
         self._has_named_gate = False
 
@@ -80,41 +81,49 @@ class UntilDone:
 
     async def _work(self) -> None:
         """Return when no work is left, or the queue no longer consumes."""
-        parts, writer, looked_at = self._parts, self._writer, None
-
-        def is_file_gone() -> bool:
-            return parts.faults.is_failing and parts.faults.fault == "missing"
-
-        def has_ended() -> bool:
-            return parts.status.state not in (RunState.RUNNING, RunState.PAUSED)
-
-        def has_news() -> bool:
-            is_idle = writer.is_idle and self._worker.is_idle
-            return (
-                has_ended()
-                or is_file_gone()
-                or (is_idle and (looked_at != writer.transactions or not self._awaited))
-            )
-
+        self._looked_at = None
         while True:
-            await self._until(has_news)
-            if is_file_gone():
+            await self._wait_for_news()
+            if self._is_storage_gone:
                 # Nobody watches a detached worker, so it would retry its writes for ever.
                 await self._stop(timedelta(0))
                 raise StorageError(
                     "the worker has stopped, because its storage was moved or deleted", kind="missing"
                 )
-            if has_ended() or looked_at == writer.transactions:
+            if self._is_done or not self._is_consuming:
                 return
-            looked_at = writer.transactions
-            self._awaited = await writer.exclusive(self._find_work)
+            self._looked_at = self._version
+            self._awaited = await self._writer.exclusive(self._find_work)
 
-    async def _until(self, condition: Callable[[], bool]) -> None:
+    @property
+    def _version(self) -> tuple[int, int]:
+        """A value that changes with each write of any process, and whenever a gate opens or closes."""
+        return self._parts.notifier.writes, self._parts.timers.generation
+
+    @property
+    def _is_done(self) -> bool:
+        return self._awaited is None and self._looked_at == self._version
+
+    @property
+    def _is_consuming(self) -> bool:
+        return self._parts.status.state in (RunState.RUNNING, RunState.PAUSED)
+
+    @property
+    def _is_storage_gone(self) -> bool:
+        return self._parts.faults.is_failing and self._parts.faults.fault == "missing"
+
+    def _has_news(self) -> bool:
+        if self._is_storage_gone or not self._is_consuming:
+            return True
+        is_idle = self._writer.is_idle and self._worker.is_idle
+        return is_idle and (self._is_done or self._looked_at != self._version)
+
+    async def _wait_for_news(self) -> None:
         watch = None
         if self._awaited and self._parts.clock.is_simulated:
             watch = StandstillWatch(self._parts, Waiter([self._awaited.id]))
         try:
-            await self._parts.notifier.until(condition)
+            await self._parts.notifier.until(self._has_news)
         finally:
             if watch is not None:
                 watch.cancel()
