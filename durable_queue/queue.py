@@ -1328,7 +1328,7 @@ class DurableQueue:
     async def purge(
         self,
         *,
-        statuses: Collection[TaskStatus] = frozenset({TaskStatus.COMPLETED}),
+        statuses: Collection[TaskStatus | str] = frozenset({TaskStatus.COMPLETED}),
         older_than: Duration | datetime | None = None,
     ) -> int:
         """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
@@ -1570,8 +1570,8 @@ class DurableQueue:
         self._engine.binding.bind()
         return await self._engine.queries.records_of(self._engine.storage.get_dependent_ids([task_id]), limit)
 
-    async def counts(self, *, group: str | None = None, tree: str | None = None) -> dict[TaskStatus, int]:
-        """Return how many tasks have each status. Every status is a key.
+    async def counts(self, *, group: str | None = None, tree: str | None = None) -> dict[Any, int]:
+        """Return how many tasks have each status. Every `TaskStatus` is a key, and ``counts["failed"]`` works too.
 
         Args:
             group: counts only the tasks of this group.
@@ -1671,7 +1671,7 @@ class DurableQueue:
             task_id: the id of the task.
 
         Returns:
-            An `Explanation`, which has the reasons as data. Print it to get a sentence.
+            An `Explanation`, which has the reasons as data. Print it to get a sentence. Its `short` is for a label.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.

@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 
 _REFUSED_OPTIONS = {
     "retention": "it deletes the tasks of the last run itself",
+    "start": "it starts the queue itself",
     "standby": "a storage holds one run at a time",
 }
 

@@ -49,7 +49,7 @@ async def test_a_tree_lists_what_it_counts_with_filters_and_pages(tree):
 
 
 async def test_a_word_selects_its_status_and_a_wrong_word_lists_the_right_ones(make_queue):
-    """S1.1."""
+    """S1.2."""
     queue = make_queue(tasks=[leaf])
     ids = await queue.enqueue_all([leaf.bind(1), leaf.bind(2)])
     await queue.cancel(ids[1])

@@ -189,9 +189,10 @@ def trees(stage: Stage) -> bool:
 
 
 def scripts(stage: Stage) -> bool:
-    """Kill five runs of a script with cached functions at each write, and three of one that pays and sends mails."""
+    """Kill scripts at each write: one with cached functions, one with a list, and one that pays and sends mails."""
     python = sys.executable, "-m"
     has_passed = stage.command(*python, "tests.stress.torture.script_sweep")
+    has_passed &= stage.command(*python, "tests.stress.torture.script_list_sweep")
     return stage.command(*python, "tests.stress.torture.script_payments_sweep") and has_passed
 
 

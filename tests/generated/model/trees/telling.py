@@ -414,12 +414,24 @@ class _Telling:
         spawned = [(record.name, record.id) for record in await self._queue.get_tasks() if record.name]
         return [(name, task_id) for name, ids in self._roots.items() for task_id in ids] + spawned
 
+    async def _check_lists(self) -> None:
+        """Compare the list of each tree with what its root needs at any depth."""
+        records = {record.id: record for record in await self._queue.get_tasks()}
+        for name, root in await self._all_roots():
+            needed = [root]
+            for task_id in needed:
+                needed += records[task_id].output_ids.intersection(records).difference(needed)
+            listed = [record.id for record in await self._queue.get_tasks(tree=root)]
+            if listed != [task_id for task_id in records if task_id in needed]:
+                self._log.breach("a tree is listed wrongly", name)
+
     async def _finish(self) -> None:
         self._log.say("the end: release everything, and retry as advised")
         self._held = set()
         for target in self._holds:
             await self._ask("release", **target)
         await self._work_off()
+        await self._check_lists()
         # Each passing failure may need a round of its own. The advice is given up after two that achieve nothing.
         progress = []
         while len(progress) < 3 or progress[-3] != progress[-1]:
