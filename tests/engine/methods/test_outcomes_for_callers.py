@@ -130,7 +130,7 @@ async def test_tasks_are_listed_by_filters_in_both_directions(running):
     )
     assert (await listed(name="d"), await listed(status=[]), await listed(type="foreign")) == ([d], [], [])
     with pytest.raises(TypeError, match="TaskStatus"):
-        await listed(status=["failed"])
+        await listed(status=[3])
 
 
 @memory_only
