@@ -35,8 +35,10 @@ async def test_a_retry_is_promised_only_if_it_can_start(make_queue, clock):
     await queue.start()
     await handler.began.wait()
     newer = await queue.enqueue(Work(2), deduplication_key="note", deduplicate_running=False)
-    assert await labels() == {"Running", "Waiting for an earlier task"}
-    handler.released.set()
+    try:
+        assert await labels() == {"Running", "Waiting for an earlier task"}
+    finally:
+        handler.released.set()
     await queue.drain()
     clock.advance(2.5 * SECOND)
     assert await labels() == {"Retrying in 8 s"}
@@ -88,8 +90,10 @@ async def test_a_running_task_that_was_cancelled(make_queue):
     queue, handler = make_queue(), Handler(swallows=1)
     task_id = await started(queue, handler)
     await queue.cancel(task_id)
-    assert await short(queue, task_id) == "Cancelling"
-    handler.released.set()
+    try:
+        assert await short(queue, task_id) == "Cancelling"
+    finally:
+        handler.released.set()
 
 
 async def test_a_task_does_not_run_without_a_consumer(make_queue, storage):
