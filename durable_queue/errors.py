@@ -83,7 +83,7 @@ PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or r
 WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the task"
 
 WAYS_BESIDE_CONSUMER = (
-    "to read or to enqueue, use a queue without starting it, that is without start() or a with block; "
+    "to read or to enqueue, use a queue without starting it, which in a with block needs start=False; "
     "to run tasks, stop the other queue, or wait for its end with standby=True"
 )
 

@@ -103,7 +103,8 @@ class Consumer:
         since: when it acquired the lock.
         program: the name of its script, without arguments.
         is_borrowed: whether it holds a temporary lock, for one call, and runs no tasks.
-        is_stopped: whether its queue has stopped, and keeps the lock until a handler ends.
+        is_stopped: whether its queue starts no more tasks, and keeps the lock until a handler ends. Only
+            `BlockingQueue.work_until_done` says so before the grace period is over.
         outage: as in its `QueueHealth`.
         is_confirmed: false if this user may not read the lock, so that there may be no such process.
         storage_fault: what is wrong, as in `QueueHealth`, if its last write has failed. Only SQLite tells this, and

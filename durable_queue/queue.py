@@ -977,7 +977,7 @@ class DurableQueue:
         with without_our_frames:
             return completions_of(self._engine, task_ids, timeout).each(self._open_own_storage)
 
-    async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[TaskStatus, int]:
+    async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[Any, int]:
         """Wait until every task of a group has ended, including tasks that join the group during the wait.
 
         Args:

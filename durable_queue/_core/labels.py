@@ -53,7 +53,7 @@ def _label(task: Explanation, now: datetime, *, has_consumer: bool) -> str:
     if task.status is TaskStatus.RUNNING:
         return "Cancelling" if task.cancel_requested else "Running"
     if reason.kind is ReasonKind.DEPENDENCY:
-        return _dependency_label(reason, task.cause)
+        return _dependency_label(task, reason, has_consumer=has_consumer)
     name = reason.name or ""
     name = name if len(name) <= _MAX_NAME else f"{name[: _MAX_NAME - 3]}..."
     return _LABELS[reason.kind].format(name=name, delay=reason.until and _delay(reason.until, now))
@@ -67,10 +67,14 @@ def _main_reason(reasons: list[ExplanationReason]) -> ExplanationReason:
     return next((one for one in others if one.kind is ReasonKind.HELD), first)
 
 
-def _dependency_label(reason: ExplanationReason, cause: Explanation | None) -> str:
+def _dependency_label(task: Explanation, reason: ExplanationReason, *, has_consumer: bool) -> str:
+    cause = task.cause
     if reason.is_for_turn and cause:
         is_waiting = cause.can_run and cause.status is not TaskStatus.RUNNING
         return cause.short if is_waiting else "Waiting for an earlier task"
+    if reason.is_for_output and cause and cause.can_run:
+        # To its user, a job is doing whatever its inputs and children are doing.
+        return "Running" if has_consumer and TaskStatus.RUNNING in task.child_statuses else cause.short
     return "Waiting for other tasks"
 
 

@@ -82,6 +82,7 @@ async def kept_for_groups(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[
 def purgeable(statuses: Collection[TaskStatus | str]) -> list[TaskStatus]:
     """Return the statuses of a purge; ValueError unless they are terminal."""
     check_kind(statuses, Collection, "statuses", "a set of TaskStatus")
+    statuses = [statuses] if isinstance(statuses, str) else statuses
     for status in statuses:
         if not isinstance(status, TaskStatus | str) or status not in TERMINAL_STATUSES:
             raise ValueError("statuses must be terminal ones: completed, failed, cancelled")

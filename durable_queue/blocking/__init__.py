@@ -294,8 +294,8 @@ class BlockingQueue:
 
         async def work() -> None:
             engine.binding.bind()
-            with as_worker(database) as on_start:
-                await UntilDone(engine, engine.writer, engine.worker, engine.lifecycle).run(on_start)
+            with as_worker(database) as report:
+                await UntilDone(engine, engine.writer, engine.worker, engine.lifecycle).run(report)
 
         with without_our_frames:
             engine.check_can_wait("work_until_done")

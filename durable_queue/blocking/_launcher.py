@@ -2,9 +2,10 @@
 
 Callers take turns under the lock ``FILE.worker.lock``, so that they start one process between them.
 
-A worker with little to do can come and go between two looks at the consumer lock. So each worker also counts its
-start in ``FILE.worker``. A caller has stored its tasks before it reads that number. Once the number has grown, a worker
-has started after those tasks were stored, and will find them.
+The consumer lock does not show every worker. One with little to do can come and go between two looks, and another may
+be waiting for a stopping predecessor. So a worker also *reports* that it is about to look at the tasks, by increasing
+the number in ``FILE.worker``. A caller has stored its tasks before it reads that number. If the number then grows, a
+worker will find those tasks.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from durable_queue._engine.lifecycle.until_done import runs_tasks
+from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, runs_tasks
 from durable_queue.blocking._worker_log import WorkerLog, open_beside
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError
@@ -33,6 +34,8 @@ logger = logging.getLogger("durable_queue")
 
 PATIENCE, _POLL_SECONDS = 10.0, 0.02
 """For how many seconds a caller waits for the worker, and how many seconds apart it looks."""
+
+_SUCCESSOR_SECONDS = 3 * LOCK_POLL_SECONDS
 
 _STARTED_FOR = "DURABLE_QUEUE_WORKER_OF"
 """The environment variable with the files for which this process and its ancestors were started, one on each line."""
@@ -52,18 +55,18 @@ def file_of(storage: QueueStorage) -> Path | None:
 
 @contextmanager
 def as_worker(database: Path | None) -> Iterator[Callable[[], None]]:
-    """Do the worker's part during a block, and yield what it calls each time that it has taken the consumer lock."""
+    """Do the worker's part during a block, and yield the function with which it reports."""
 
-    def count_start() -> None:
+    def report() -> None:
         # The file is missing if the program never calls `ensure_worker`.
         if database is not None and Path(f"{database}.worker").exists():
             with suppress(OSError):
-                _write_starts(database, _read_starts(database) + 1)
+                _write_reports(database, _read_reports(database) + 1)
 
     with ExitStack() as stack:
         if database is not None and str(database) in _started_for():
             stack.enter_context(WorkerLog(database).kept_short())
-        yield count_start
+        yield report
 
 
 class Launch:
@@ -82,18 +85,21 @@ class Launch:
         self._log = WorkerLog(database)
         self._clock = SystemQueueClock()
         self._deadline = self._clock.monotonic() + PATIENCE
-        self._starts = 0
+        self._reports = 0
 
     def run(self) -> None:
         """Return once a worker will find the stored tasks, or the time is over."""
-        if runs_tasks(self._find_holder()):
+        if runs_tasks(holder := self._find_holder()):
             return
         if str(self._database) in _started_for() or len(_started_for()) >= _MAX_ANCESTORS:
             raise DurableQueueError(
                 "this process was started by ensure_worker, and would start itself again and again; "
                 "the worker's command must call work_until_done, and must not call ensure_worker"
             )
-        self._starts = _read_starts(self._database)
+        self._reports = _read_reports(self._database)
+        if holder is not None and holder.is_stopped:
+            # A successor may be waiting already, and needs this time to report.
+            threading.Event().wait(_SUCCESSOR_SECONDS)
         turn = LockFile(f"{self._database}.worker.lock", str(self._database))
         while not turn.try_acquire():
             if self._has_worker() or not self._pause():
@@ -105,7 +111,7 @@ class Launch:
             turn.release()
 
     def _has_worker(self) -> bool:
-        return runs_tasks(self._find_holder()) or _read_starts(self._database) > self._starts
+        return runs_tasks(self._find_holder()) or _read_reports(self._database) > self._reports
 
     def _pause(self) -> bool:
         """Wait a moment, and return whether there is time left."""
@@ -163,19 +169,19 @@ class Launch:
                         else f"It wrote nothing to {self._log}"
                     )
                 )
-        # The slow worker counts as started, or each waiting caller would start another one.
-        _write_starts(self._database, self._starts + 1)
+        # Report for the slow worker, or each waiting caller would start another one.
+        _write_reports(self._database, self._reports + 1)
 
 
 def _started_for() -> list[str]:
     return os.environ.get(_STARTED_FOR, "").splitlines()
 
 
-def _read_starts(database: Path) -> int:
+def _read_reports(database: Path) -> int:
     with open_beside(database, ".worker", "rb") as file:
         return int.from_bytes(file.read(8))
 
 
-def _write_starts(database: Path, count: int) -> None:
+def _write_reports(database: Path, count: int) -> None:
     with open_beside(database, ".worker", "r+b") as file:
         file.write(count.to_bytes(8))

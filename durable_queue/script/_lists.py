@@ -26,7 +26,7 @@ class CallList:
     """The list that was given to `run`.
 
     The root knows each item by its rank among the sorted calls. So an unfinished run can go on with the same calls in
-    another order, as a set or the listing of a folder may give them.
+    another order, as a set or the listing of a folder may give them. Calls that take outputs have no such fixed rank.
     """
 
     def __init__(self, items: Sequence[Call[Any] | Output], internals: Internals) -> None:

@@ -55,7 +55,8 @@ def _counter_without(root_id: str, queue: BlockingQueue) -> _Counter:
     def count() -> dict[TaskStatus, int]:
         nonlocal status, last_resting
         counts = queue.counts()
-        # The root of a long list is slow to read. It rests in one of these statuses while its items run.
+        # The root of a long list is slow to read. While items run, the root is waiting or cancelled, so its status
+        # can only change together with one of these two counts.
         resting = {one: counts[one] for one in (TaskStatus.WAITING, TaskStatus.CANCELLED)}
         if status not in resting or resting != last_resting:
             root = queue.get_task(root_id)

@@ -8,7 +8,7 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, ValuesView
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
@@ -98,7 +98,7 @@ def _check_call(call: object) -> None:
                     f"{type(item).__name__}; write run([function.bind(...), ...], ...)"
                 )
         return
-    if isinstance(call, Iterator):
+    if isinstance(call, Iterator | set | ValuesView):
         raise TypeError(f"run takes a call or a list, not {type(call).__name__}; write run(list(...), ...)")
     if isinstance(call, Output):
         raise TypeError(

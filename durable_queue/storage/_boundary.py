@@ -252,15 +252,9 @@ class StorageBoundary(ForwardingStorage):
         return sorted(found, key=order_key)[:limit]
 
 
-def check_storage(storage: object) -> None:
-    """Raise TypeError unless an object is a storage whose `capabilities` fit together."""
+def check_storage(storage: QueueStorage) -> None:
+    """Raise TypeError unless the `capabilities` of a storage fit together."""
     name = type(storage).__name__
-    if not isinstance(storage, QueueStorage):
-        raise TypeError(
-            f"storage must be a QueueStorage, not {name}; "
-            "for a file use durable_queue_sqlite.SqliteQueueStorage(path), "
-            "and for a server durable_queue.postgres.PostgresQueueStorage(address)"
-        )
     declared = adapters.capabilities_of(storage)
     if adapters.is_earlier(storage):
         # An earlier release accepted it, so it has to be accepted now.

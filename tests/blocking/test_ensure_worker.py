@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import DurableQueueError, MemoryQueueStorage, QueueStateError
+from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import IS_WINDOWS, needs_pty, needs_symlinks
 from tests.helpers.waiting import DEADLINE, until
@@ -49,6 +50,7 @@ def queue(make_queue, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONPATH", python_path())
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    # Every test of this file needs it, because a busy machine may start Python slowly.
     monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", DEADLINE)
     Path("tool.py").write_text(TOOL)
     STAY.touch()
@@ -103,6 +105,29 @@ def test_twenty_parallel_calls_start_one_process(queue, make_queue):
         list(pool.map(lambda caller: caller.ensure_worker(WORK), callers))
     finish(queue)
     assert workers() == 1
+
+
+def test_one_successor_waits_behind_a_stopping_worker(queue, make_queue, monkeypatch):
+    """S13.20."""
+    monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", 1.5)
+    stopping = make_queue(storage := SqliteQueueStorage("queue.db"))
+    stopping.call(storage.acquire_consumer())
+    stopping.call(storage.consumer_mailbox.publish(is_stopped=True, outage=None))
+    tool("store", "0")
+    for _ in range(2):
+        queue.ensure_worker(WORK)
+    stopping.close()
+    finish(queue)
+    assert workers() == 1
+
+
+def test_the_worker_of_a_frozen_program_unpacks_itself_anew(queue, monkeypatch):
+    """S13.20."""
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(DurableQueueError, match=r"ends with:\n1$"):
+        queue.ensure_worker(
+            [sys.executable, "-c", "import os; print(os.getenv('PYINSTALLER_RESET_ENVIRONMENT'))"]
+        )
 
 
 def test_a_slow_worker_gets_a_warning_and_still_works(queue, monkeypatch, caplog):

@@ -134,12 +134,24 @@ def test_it_leaves_held_and_parked_tasks_their_dependents_and_future_runs(make_q
     assert queue.get_task(parked).hold_reason == "parked"
 
 
-def test_it_ends_when_the_task_that_it_stays_for_is_cancelled(make_queue, file, in_thread):
-    """S13.19."""
-    tool, worker = make_queue(file, clock=None), make_queue(file, clock=None)
-    later, now = tool.enqueue(Work(1), delay=3600), tool.enqueue(Work(2))
-    working = in_thread(worker.work_until_done)
-    tool.wait(now)
+@pytest.fixture
+def begin_to_wait(in_thread, caplog, monkeypatch):
+    """Starts `work_until_done`, and returns once it has warned that the fake clock keeps a delayed task waiting."""
+
+    def begin(queue):
+        monkeypatch.setattr("durable_queue._engine.methods.standstill.PATIENCE", 0.01)
+        working = in_thread(queue.work_until_done)
+        until(lambda: "clock" in caplog.text)
+        return working
+
+    return begin
+
+
+def test_it_ends_when_the_task_that_it_stays_for_is_cancelled(make_queue, file, begin_to_wait):
+    """S12.6, S13.19."""
+    tool = make_queue(file)
+    later = tool.enqueue(Work(1), delay=3600)
+    working = begin_to_wait(make_queue(file))
     assert tool.consumer() is not None
     tool.cancel(later)
     working.result(DEADLINE)
@@ -165,19 +177,31 @@ def test_a_closed_manual_gate_is_named_once(make_queue, in_thread, caplog):
     assert "ManualGate 'online'" in message
 
 
-def test_gates_that_will_open_give_no_warning(make_queue, clock, caplog):
-    """S13.19: one opens by itself, and a delayed task opens the other."""
-    polls, manual = itertools.count(), ManualGate(is_open=False)
+@task(requires=["online"])
+def needs_gate() -> None: ...
 
-    @task(requires=["polled", "manual"])
-    def gated() -> None: ...
 
-    gates = {"polled": PollingGate(lambda: manual.is_open and next(polls) > 2, every=0.02), "manual": manual}
-    queue = make_queue(work=lambda task, context: manual.open(), gates=gates, tasks=[gated], clock=None)
-    queue.enqueue(gated.bind())
-    queue.enqueue(Work(1), delay=0.05)
+def test_a_manual_gate_is_not_named_while_other_work_is_left(make_queue, clock, begin_to_wait, caplog):
+    """S13.19."""
+    gate = ManualGate(is_open=False)
+    queue = make_queue(work=lambda task, context: gate.open(), gates={"online": gate}, tasks=[needs_gate])
+    queue.enqueue(needs_gate.bind())
+    queue.enqueue(Work(1), delay=60)
+    working = begin_to_wait(queue)
+    clock.advance(60)
+    working.result(DEADLINE)
+    assert queue.counts()["completed"] == 2
+    assert "ManualGate" not in caplog.text
+
+
+def test_a_polling_gate_is_not_named(make_queue, caplog):
+    """S13.19: each poll gives the event loop a turn, and a storage in memory needs nothing else."""
+    polls = itertools.count()
+    gate = PollingGate(lambda: next(polls) > 50, every=0.002)
+    queue = make_queue(gates={"online": gate}, tasks=[needs_gate], clock=None)
+    queue.enqueue(needs_gate.bind())
     queue.work_until_done()
-    assert (queue.counts()["completed"], caplog.messages) == (2, [])
+    assert (queue.counts()["completed"], caplog.messages) == (1, [])
 
 
 @pytest.mark.parametrize("standby", [False, True])
@@ -253,18 +277,6 @@ def test_a_task_cannot_call_it(make_queue):
     """S13.3."""
     with make_queue(work=lambda task, context: queue.work_until_done()) as queue:
         assert queue.wait(queue.enqueue(Work(1))).last_failure.error_type == QueueStateError.__name__
-
-
-def test_a_fake_clock_that_stands_still_is_named(make_queue, clock, in_thread, caplog, monkeypatch):
-    """S12.6."""
-    monkeypatch.setattr("durable_queue._engine.methods.standstill.PATIENCE", 0.01)
-    queue = make_queue()
-    queue.enqueue(Work(1), delay=60)
-    working = in_thread(queue.work_until_done)
-    until(lambda: "clock" in caplog.text)
-    clock.advance(60)
-    working.result(DEADLINE)
-    assert queue.counts()["completed"] == 1
 
 
 @removes_open_files

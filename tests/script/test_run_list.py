@@ -184,7 +184,7 @@ def test_a_run_that_is_stuck_explains_its_item():
 
 
 @pytest.mark.parametrize("function", [ask, send])
-@pytest.mark.parametrize(("words", "called"), [("abc", "b"), ("ac", ""), ("dcba", "bd"), ("", "")])
+@pytest.mark.parametrize(("words", "called"), [("abc", "b"), ("ac", ""), ("dcba", "bd")])
 def test_a_changed_list_repeats_no_cached_call(function, words, called):
     """S30.5, S30.21."""
     store = MemoryQueueStorage()

@@ -26,11 +26,13 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
 
-_LOCK_POLL_SECONDS = 0.1
+LOCK_POLL_SECONDS = 0.1
+"""How often a worker looks whether its stopping predecessor has released the lock."""
 
 
 def runs_tasks(holder: Consumer | None) -> bool:
-    """Whether the holder of the lock will run a new task. One that has not named itself yet may be a borrower."""
+    """Whether the holder of the lock will run a new task."""
+    # `since` is None just after the lock was taken, when nobody can tell whether it is only borrowed.
     return holder is not None and holder.since is not None and not (holder.is_borrowed or holder.is_stopped)
 
 
@@ -45,11 +47,15 @@ class UntilDone:
         self._waiting_ids: set[str] = set()
         self._has_named_gate = False
 
-    async def run(self, on_start: Callable[[], None]) -> None:
-        """Work until nothing is left, another consumer runs, or somebody else stops the queue."""
+    async def run(self, report: Callable[[], None]) -> None:
+        """Work until nothing is left, another consumer runs, or somebody else stops the queue.
+
+        Args:
+            report: called each time that the worker has taken the lock, and while it waits for a stopping holder.
+        """
         self._parts.outages.publish_stops()
-        while await self._start():
-            on_start()
+        while await self._start(report):
+            report()
             await self._work()
             await self._stop()
             if self._is_stopped_by_others or not (await self._find_work() or await self._has_new_waiting()):
@@ -64,7 +70,7 @@ class UntilDone:
         self._expected_stops += 1
         await self._lifecycle.stop(grace)
 
-    async def _start(self) -> bool:
+    async def _start(self, report: Callable[[], None]) -> bool:
         """Return whether this queue is the consumer. Wait while the holder of the lock runs no tasks."""
         status, mailbox = self._parts.status, self._parts.storage.consumer_mailbox
         if status.state is RunState.STANDBY:
@@ -74,7 +80,8 @@ class UntilDone:
             if runs_tasks(holder) or self._is_stopped_by_others:
                 return False
             if holder is not None and holder.is_stopped:
-                await asyncio.sleep(_LOCK_POLL_SECONDS)
+                report()
+                await asyncio.sleep(LOCK_POLL_SECONDS)
             elif not await self._lifecycle.start_if_free() and mailbox is None:
                 return False
         return True

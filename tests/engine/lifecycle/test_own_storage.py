@@ -15,6 +15,7 @@ from durable_queue import (
     StorageError,
     task,
 )
+from durable_queue.queue import engine_of
 from tests.helpers.threads import new_threads
 from tests.helpers.waiting import eventually, until
 
@@ -115,33 +116,32 @@ def test_a_file_that_is_no_database_is_refused_at_the_with_statement(file):
         BlockingQueue(file, start=False).__enter__()
 
 
-@pytest.fixture
-def reminder(monkeypatch):
-    """Returns a function that awaits the end of the wait for a start, if there is such a wait."""
-    monkeypatch.setattr("durable_queue._engine.lifecycle.reminder.PATIENCE", 0)
+PATIENCE = "durable_queue._engine.lifecycle.reminder.PATIENCE"
 
-    async def ended():
-        await eventually(lambda: not any("reminder" in one.get_name() for one in asyncio.all_tasks()))
 
-    return ended
+async def end_of_reminder(queue):
+    if waiting := engine_of(queue).lifecycle.reminder._waiting:
+        await waiting
 
 
 @pytest.mark.parametrize("options", [{}, {"deduplication_key": "note", "replace": True}])
-def test_a_forgotten_start_is_named_once(file, reminder, caplog, options):
+def test_a_forgotten_start_is_named_once(file, monkeypatch, caplog, options):
     """S13.18."""
+    monkeypatch.setattr(PATIENCE, 0)
     with BlockingQueue(file, tasks=[double], start=False) as earlier:
         earlier.enqueue(double.bind(0))
     with closing(BlockingQueue(file, tasks=[double])) as queue:
         for number in (1, 2):
             queue.enqueue(double.bind(number), **options)
-            queue.call(reminder())
+            queue.call(end_of_reminder(queue.asynchronous))
     [message] = caplog.messages
     assert "call start()" in message
 
 
 @pytest.mark.parametrize("case", ["start=False", "storage object", "was started", "consumer", "not ready"])
-async def test_right_programs_get_no_reminder(file, reminder, caplog, case):
+async def test_right_programs_get_no_reminder(file, monkeypatch, caplog, case):
     """S13.18."""
+    monkeypatch.setattr(PATIENCE, 0)
     storage, delay = (
         MemoryQueueStorage() if case == "storage object" else file,
         60 if case == "not ready" else None,
@@ -157,5 +157,5 @@ async def test_right_programs_get_no_reminder(file, reminder, caplog, case):
             await queue.start(paused=True)
             await queue.stop()
         await queue.enqueue(double.bind(2), delay=delay)
-        await reminder()
+        await end_of_reminder(queue)
     assert caplog.messages == []

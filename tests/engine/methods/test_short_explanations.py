@@ -71,7 +71,7 @@ async def test_the_members_of_a_group_have_rounded_delays(make_queue):
     assert [one.short for one in members] == [f"Due in {text}" for text in delays.values()]
 
 
-async def test_a_tree_waits_for_its_tasks_unless_it_is_held(make_queue):
+async def test_a_tree_has_the_label_of_its_tasks_unless_it_is_held(make_queue):
     """S15.8."""
 
     @task
@@ -79,10 +79,33 @@ async def test_a_tree_waits_for_its_tasks_unless_it_is_held(make_queue):
         return 2 * number
 
     queue = make_queue(tasks=[double])
-    root = await queue.enqueue(double.bind(double.bind(1).output))
-    assert await short(queue, root) == "Waiting for other tasks"
+    root = await queue.enqueue(double.bind(double.bind(1).output), delay=600)
+    assert await short(queue, root) == "Due in 10 min"
+    assert (
+        await short(queue, await queue.enqueue(double.bind(2), depends_on=[root]))
+        == "Waiting for other tasks"
+    )
     await queue.hold(root)
     assert await short(queue, root) == "On hold"
+
+
+async def test_a_parent_is_running_while_a_child_is(make_queue):
+    """S15.8."""
+
+    @task
+    async def child() -> str:
+        return await short(queue, job)
+
+    @task
+    async def parent() -> list[str]:
+        return [child.bind().options(delay=600).output, child.bind().options(name="now").output]
+
+    queue = make_queue(tasks=[child, parent])
+    job = await queue.enqueue(parent.bind())
+    await queue.start()
+    await queue.drain()
+    assert [one.result for one in await queue.get_tasks(name="now")] == ["Running"]
+    assert await short(queue, job) == "Due in 10 min"
 
 
 async def test_a_running_task_that_was_cancelled(make_queue):
