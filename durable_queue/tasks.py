@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 from enum import Enum
 from functools import lru_cache, partial
 from operator import attrgetter
-from typing import Any, Literal, cast, get_args
+from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
 
@@ -64,11 +64,12 @@ class TaskStatus(Enum):  # noqa: PLW1641 - `__hash__` is a slot
 
     # Every transaction looks statuses up in dicts and sets. A `__hash__` in Python would add 2 % to the cost of a task,
     # so each member keeps a built-in method in a slot of that name.
-    __slots__ = ("__hash__",)
+    if not TYPE_CHECKING:  # with these lines, mypy would not know the type of `value`
+        __slots__ = ("__hash__",)
 
-    def __init__(self, value: str) -> None:
-        # `conjugate` returns the integer itself, and is cheaper to call than `value.__hash__`.
-        object.__setattr__(self, "__hash__", hash(value).conjugate)
+        def __init__(self, value: str) -> None:
+            # `conjugate` returns the integer itself, and is cheaper to call than `value.__hash__`.
+            object.__setattr__(self, "__hash__", hash(value).conjugate)
 
     # A StrEnum would compare like this, but would change the digests of cached functions that use a status.
     def __eq__(self, other: object) -> bool:
