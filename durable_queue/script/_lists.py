@@ -42,7 +42,8 @@ class CallList:
         # The root does not look at its arguments, so they may arrive as plain JSON.
         registry.types[LIST].notices.given.add(notices.JSON)
         drafts = Drafting(Drafter(registry, clock), listed_nodes(self.calls, {}), clock.now())
-        texts = [(one.record.type, one.record.payload_text) for one in islice(drafts, len(self.calls))]
+        records = (one.record for one in islice(drafts, len(self.calls)))
+        texts = [(one.type, one.payload_text, one.metadata_text or "", one.name or "") for one in records]
         order = sorted(range(len(texts)), key=texts.__getitem__)
         rank_of = {index: str(rank) for rank, index in enumerate(order)}
         self._ranks = [rank_of[index] for index in range(len(texts))]

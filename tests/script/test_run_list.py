@@ -168,6 +168,32 @@ def test_a_failure_names_its_item_and_the_next_run_goes_on_in_any_order(store, c
     assert LIST not in said + caplog.text + "".join(format_exception(error))
 
 
+def test_equal_calls_with_other_metadata_keep_their_results_in_another_order():
+    """S30.21."""
+
+    @task
+    def tenant() -> str:
+        return upper(TaskContext.current().metadata["tenant"])
+
+    def for_each(names):
+        return [tenant.bind().options(metadata={"tenant": name}) for name in names]
+
+    fail(for_each("abc"), store := MemoryQueueStorage(), "a", tasks=[tenant])
+    assert run(for_each("cab"), store, tasks=[tenant]) == ["C", "A", "B"]
+
+
+def test_a_long_list_of_calls_with_inputs_goes_on():
+    """S30.21."""
+
+    def items():
+        return [upper.bind(upper.bind(f"w{number}").output) for number in range(30)]
+
+    fail(items(), store := MemoryQueueStorage(), "w7")
+    world.taken()
+    assert run(items(), store) == [f"W{number}" for number in range(30)]
+    assert world.taken() == ["W7", "w7"]
+
+
 def test_the_error_is_not_about_a_tolerated_item():
     """S30.21."""
     items = [upper.bind("a").output_or(""), each.bind(["a"])]
