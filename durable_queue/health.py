@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
+from durable_queue._compat.records import state_of, unpickle
 from durable_queue.clock import SystemQueueClock
 from durable_queue.letters import DeadLetter as DeadLetter
 from durable_queue.letters import DeadReason as DeadReason
@@ -103,12 +104,12 @@ class Consumer:
         since: when it acquired the lock.
         program: the name of its script, without arguments.
         is_borrowed: whether it holds a temporary lock, for one call, and runs no tasks.
-        is_stopped: whether its queue starts no more tasks, and keeps the lock until a handler ends. Only
-            `BlockingQueue.work_until_done` says so before the grace period is over.
+        is_stopped: whether its queue has stopped, and keeps the lock until a handler ends.
         outage: as in its `QueueHealth`.
         is_confirmed: false if this user may not read the lock, so that there may be no such process.
         storage_fault: what is wrong, as in `QueueHealth`, if its last write has failed. Only SQLite tells this, and
             not of a lock.
+        is_stopping: whether its queue is waiting for running tasks in order to stop. Only SQLite tells this.
     """
 
     pid: int | None = None
@@ -120,6 +121,10 @@ class Consumer:
     outage: Outage | None = None
     is_confirmed: bool = True
     storage_fault: str | None = None
+    is_stopping: bool = attrs.field(default=False, eq=False, repr=False)
+
+    __getstate__ = state_of
+    __setstate__ = unpickle
 
     @classmethod
     def of_this_process(cls, *, is_borrowed: bool = False) -> Consumer:
@@ -143,6 +148,7 @@ class Consumer:
                 program=data["program"],
                 is_borrowed=data["borrowed"],
                 is_stopped=data.get("stopped", False),
+                is_stopping=data.get("stopping", False),
                 outage=Outage.from_json(data["outage"]) if "outage" in data else None,
                 storage_fault=data.get("storageFault"),
             )
@@ -169,6 +175,7 @@ class Consumer:
             "program": self.program,
             "borrowed": self.is_borrowed,
             **({"stopped": True} if self.is_stopped else {}),
+            **({"stopping": True} if self.is_stopping else {}),
             **({"outage": self.outage.to_json()} if self.outage else {}),
             **({} if self.is_confirmed else {"confirmed": False}),
             **({"storageFault": self.storage_fault} if self.storage_fault else {}),

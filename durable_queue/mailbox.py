@@ -111,6 +111,9 @@ class Mailbox(ABC):
     async def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:  # noqa: B027 - optional
         """Have `consumer` return these fields, in any process, until the lock that this storage holds ends."""
 
+    async def publish_stopping(self) -> None:  # noqa: B027 - optional
+        """Have `consumer` return `Consumer.is_stopping`, until the lock ends or `publish` is given `is_stopped`."""
+
     def watch(self, wake: Callable[[], None]) -> AbstractContextManager[object]:  # noqa: ARG002 - for overrides
         """Return a context in which `wake` is called, in any thread, after commits of the consumer. Default: never.
 

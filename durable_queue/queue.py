@@ -166,7 +166,8 @@ class DurableQueue:
 
     Args:
         storage: the path of a SQLite file, a ``postgresql://`` address, or a storage object. The queue opens a path or
-            an address at its first call, and closes it at the end. Open and close a storage object yourself.
+            an address at its first call, and closes it at the end. Such a queue cannot move to another event loop.
+            Open and close a storage object yourself.
         tasks: the task functions, or a module that has them. A module stands for the task functions that it defines or
             imports, and may also be an item of the list.
         start: whether the ``with`` statement starts the queue. Pass False if the program only enqueues or reads, or

@@ -64,6 +64,9 @@ class SqliteMailbox(Mailbox):
             "publish", lambda session: session.consumer_lock.publish(is_stopped=is_stopped, outage=outage)
         )
 
+    async def publish_stopping(self) -> None:
+        await self._connection().run("publish", lambda session: session.consumer_lock.publish_stopping())
+
     def watch(self, wake: Callable[[], None]) -> AbstractContextManager[None]:
         with suppress(StorageClosedError):
             return self._connection().wake_ups.watch(wake)

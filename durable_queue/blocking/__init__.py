@@ -278,7 +278,7 @@ class BlockingQueue:
 
         This waits for every task that is running, pending or retrying, also for its delay, gate or rate limit. It does
         not wait for held or parked tasks, for the tasks behind those, or for the future run of a schedule. A task that
-        fails raises no error here.
+        fails raises no error here, and ``sys.exit()`` in a task only fails its attempt.
 
         If another queue runs the tasks, this returns at once. It also returns after `stop`, and after a signal inside
         `stop_on_signals`.

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, runs_tasks
+from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, is_leaving, runs_tasks
 from durable_queue.blocking._worker_log import WorkerLog, open_beside
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError
@@ -97,7 +97,7 @@ class Launch:
                 "the worker's command must call work_until_done, and must not call ensure_worker"
             )
         self._reports = _read_reports(self._database)
-        if holder is not None and holder.is_stopped:
+        if is_leaving(holder):
             # A successor may be waiting already, and needs this time to report.
             threading.Event().wait(_SUCCESSOR_SECONDS)
         turn = LockFile(f"{self._database}.worker.lock", str(self._database))

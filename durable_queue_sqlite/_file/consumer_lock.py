@@ -165,7 +165,12 @@ class FileConsumerLock:
 
     def publish(self, *, is_stopped: bool, outage: Outage | None) -> None:
         """Change what `holder` returns while this lock is held."""
-        self._change_note(is_stopped=is_stopped, outage=outage)
+        is_stopping = self._note.is_stopping and not is_stopped
+        self._change_note(is_stopped=is_stopped, is_stopping=is_stopping, outage=outage)
+
+    def publish_stopping(self) -> None:
+        """Tell others that the holder starts no more tasks."""
+        self._change_note(is_stopping=True)
 
     def publish_fault(self, fault: str | None) -> None:
         """Tell others why the last write has failed, or None. A holder that cannot write cannot answer them either."""

@@ -2,6 +2,7 @@
 
 import itertools
 import signal
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -231,7 +232,8 @@ def test_a_borrowed_lock_is_no_consumer(make_queue, file, in_thread):
     assert queue.counts()["completed"] == 1
 
 
-def test_a_stopping_worker_is_no_consumer_and_does_not_start_again(make_queue, file, in_thread):
+@pytest.mark.parametrize("method", ["work_until_done", "start"])
+def test_a_stopping_queue_is_no_consumer_and_does_not_start_again(make_queue, file, in_thread, method):
     """S13.19, S13.20."""
     may_end, waited = threading.Event(), threading.Event()
     first, second = (
@@ -239,7 +241,7 @@ def test_a_stopping_worker_is_no_consumer_and_does_not_start_again(make_queue, f
         make_queue(watched := Interleaved(file)),
     )
     first.enqueue(Work(1))
-    working = in_thread(first.work_until_done)
+    working = in_thread(getattr(first, method))
     until(lambda: first.counts()["running"])
     in_thread(first.stop)
     until(lambda: wants_to_launch(second))
@@ -271,6 +273,14 @@ def test_a_started_queue_finishes_its_work_and_stops(make_queue):
         queue.enqueue_all(map(Work, range(20)))
         queue.work_until_done()
         assert (queue.counts()["completed"], queue.run_state) == (20, RunState.IDLE)
+
+
+def test_an_exit_in_a_task_fails_only_that_task(make_queue):
+    """S13.7."""
+    queue = make_queue(work=lambda task, context: task.n or sys.exit("not found"))
+    queue.enqueue_all([Work(0), Work(1)])
+    queue.work_until_done()
+    assert [one.status for one in queue.get_tasks()] == ["failed", "completed"]
 
 
 def test_a_task_cannot_call_it(make_queue):

@@ -367,8 +367,10 @@ class Lifecycle:
         stop = self._stop = _Stop()
         stop.task = asyncio.Task(self._carry_out(stop), name="durable_queue stop")
         self._move(Move.BEGIN_STOP)
-        if self._slots.attempts:
-            self._parts.outages.note_stopping()
+        if self._slots.attempts and (mailbox := self._parts.storage.consumer_mailbox) is not None:
+            # `ensure_worker` then starts a successor. The stop neither waits for this notice nor fails over it.
+            notice = self._writer.exclusive(mailbox.publish_stopping)
+            notice.add_done_callback(lambda done: done.cancelled() or done.exception())
         # An attempt that waits for an equal call has not begun its work, so the stop does not wait for it.
         self._parts.services.cache.turns.wake_all()
         return stop

@@ -30,10 +30,15 @@ LOCK_POLL_SECONDS = 0.1
 """How often a worker looks whether its stopping predecessor has released the lock."""
 
 
+def is_leaving(holder: Consumer | None) -> bool:
+    """Whether the holder keeps the lock only until its running tasks have ended."""
+    return holder is not None and (holder.is_stopping or holder.is_stopped)
+
+
 def runs_tasks(holder: Consumer | None) -> bool:
     """Whether the holder of the lock will run a new task."""
     # `since` is None just after the lock was taken, when nobody can tell whether it is only borrowed.
-    return holder is not None and holder.since is not None and not (holder.is_borrowed or holder.is_stopped)
+    return holder is not None and holder.since is not None and not (holder.is_borrowed or is_leaving(holder))
 
 
 class UntilDone:
@@ -53,7 +58,8 @@ class UntilDone:
         Args:
             report: called each time that the worker has taken the lock, and while it waits for a stopping holder.
         """
-        self._parts.outages.publish_stops()
+        # A task's `sys.exit()` would end this worker and each of its successors, where nobody sees it.
+        self._parts.services.set_survives_exits(survives=True)
         while await self._start(report):
             report()
             await self._work()
@@ -79,7 +85,7 @@ class UntilDone:
             holder = None if mailbox is None else await mailbox.consumer()
             if runs_tasks(holder) or self._is_stopped_by_others:
                 return False
-            if holder is not None and holder.is_stopped:
+            if is_leaving(holder):
                 report()
                 await asyncio.sleep(LOCK_POLL_SECONDS)
             elif not await self._lifecycle.start_if_free() and mailbox is None:

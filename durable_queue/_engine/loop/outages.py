@@ -44,7 +44,6 @@ class Outages:
 
     def __init__(self, storage: QueueStorage, clock: QueueClock, wake: Callable[[], object]) -> None:
         self.has_changed = False
-        self._publishes_stops = self._is_stopping = False
         self._storage = storage
         self._clock = clock
         self._wake = wake
@@ -88,19 +87,8 @@ class Outages:
         if self._unwatched.pop(task_id, None):
             self._changed()
 
-    def publish_stops(self) -> None:
-        """Count as stopped as soon as a stop waits for tasks, so that `ensure_worker` starts a successor."""
-        self._publishes_stops = True
-
-    def note_stopping(self) -> None:
-        """Record that a stop has begun to wait for running tasks."""
-        if self._publishes_stops:
-            self._is_stopping = True
-            self._changed()
-
     def clear(self) -> None:
         """Forget all outages."""
-        self._is_stopping = False
         self._runners.clear()
         self._unwatched.clear()
 
@@ -127,7 +115,7 @@ class Outages:
         if (mailbox := self._storage.consumer_mailbox) is not None:
             # Neither a transaction nor a stop may fail over a notice.
             with suppress(Exception):
-                await mailbox.publish(is_stopped=is_stopped or self._is_stopping, outage=self.oldest())
+                await mailbox.publish(is_stopped=is_stopped, outage=self.oldest())
 
     def _changed(self) -> None:
         self.has_changed = True
