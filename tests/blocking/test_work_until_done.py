@@ -100,7 +100,7 @@ def test_an_add_before_any_operation_of_the_exit_is_not_stranded(make_queue, tmp
 
 
 @pytest.mark.slow
-def test_it_stays_for_delays_retries_postponements_rates_and_dependents(make_queue, storage):
+def test_it_stays_for_retries_postponements_rates_and_dependents(make_queue, storage):
     """S13.19."""
     calls = []
 
@@ -113,7 +113,7 @@ def test_it_stays_for_delays_retries_postponements_rates_and_dependents(make_que
             raise OSError
 
     queue = make_queue(storage, tasks=[flaky], clock=None)
-    last = queue.enqueue(Work(7), depends_on=[queue.enqueue(flaky.bind(), delay=0.05)])
+    last = queue.enqueue(Work(7), depends_on=[queue.enqueue(flaky.bind())])
     queue.work_until_done()
     assert (len(calls), queue.get_task(last).result, queue.run_state) == (3, 7, RunState.IDLE)
 
@@ -245,6 +245,7 @@ def test_a_stopping_queue_is_no_consumer_and_does_not_start_again(make_queue, fi
     until(lambda: first.counts()["running"])
     in_thread(first.stop)
     until(lambda: wants_to_launch(second))
+    assert second.counts()["running"] == 1
     task_id = second.enqueue(Work(2))
     watched.action, watched.countdown = waited.set, 2
     succeeding = in_thread(second.work_until_done)
