@@ -58,7 +58,11 @@ async def test_tasks_that_have_ended(make_queue):
     ids.append(await queue.enqueue(Work(), depends_on=ids))
     await queue.start()
     await queue.drain()
-    assert [await short(queue, one) for one in ids] == ["Completed", "Failed", "Cancelled"]
+    assert [await short(queue, one) for one in ids] == [
+        "Completed",
+        "Failed",
+        "Cancelled: an earlier task failed",
+    ]
 
 
 async def test_the_members_of_a_group_have_rounded_delays(make_queue):
@@ -87,6 +91,22 @@ async def test_a_tree_has_the_label_of_its_tasks_unless_it_is_held(make_queue):
     )
     await queue.hold(root)
     assert await short(queue, root) == "On hold"
+
+
+async def test_a_job_whose_input_has_failed_does_not_look_cancelled_by_its_user(make_queue):
+    """S15.8."""
+
+    @task
+    async def invert(number: float) -> float:
+        return 1 / number
+
+    queue = make_queue(tasks=[invert])
+    failing, cancelled = [await queue.enqueue(invert.bind(invert.bind(0).output)) for _ in range(2)]
+    await queue.cancel(cancelled)
+    await queue.start()
+    await queue.wait(failing)
+    assert await short(queue, failing) == "Cancelled: an earlier task failed"
+    assert await short(queue, cancelled) == "Cancelled"
 
 
 async def test_a_parent_is_running_while_a_child_is(make_queue):
