@@ -179,6 +179,8 @@ def test_equal_calls_with_other_metadata_keep_their_results_in_another_order():
         return [tenant.bind().options(metadata={"tenant": name}) for name in names]
 
     fail(for_each("abc"), store := MemoryQueueStorage(), "a", tasks=[tenant])
+    with pytest.raises(QueueStateError, match="another list"):
+        run(for_each("zbc"), store, tasks=[tenant])
     assert run(for_each("cab"), store, tasks=[tenant]) == ["C", "A", "B"]
 
 
