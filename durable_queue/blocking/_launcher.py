@@ -35,6 +35,9 @@ logger = logging.getLogger("durable_queue")
 PATIENCE, _POLL_SECONDS = 10.0, 0.02
 """For how many seconds a caller waits for the worker, and how many seconds apart it looks."""
 
+_LOOKS_TO_TRUST = 25
+"""How long a new consumer that does not report must keep the lock. A start can still fail after it has the lock."""
+
 _SUCCESSOR_SECONDS = 3 * LOCK_POLL_SECONDS
 
 _STARTED_FOR = "DURABLE_QUEUE_WORKER_OF"
@@ -111,7 +114,10 @@ class Launch:
             turn.release()
 
     def _has_worker(self) -> bool:
-        return runs_tasks(self._find_holder()) or _read_reports(self._database) > self._reports
+        return runs_tasks(self._find_holder()) or self._has_report()
+
+    def _has_report(self) -> bool:
+        return _read_reports(self._database) > self._reports
 
     def _pause(self) -> bool:
         """Wait a moment, and return whether there is time left."""
@@ -153,12 +159,14 @@ class Launch:
     def _wait_for(self, process: subprocess.Popen[bytes]) -> None:
         # The thread sets `returncode`, and leaves no zombie in a program that outlives its worker.
         threading.Thread(target=process.wait, name="durable_queue worker", daemon=True).start()
+        looks_with_lock = 0
         while self._pause():
             # Read first, because the process may work and end during the look.
             status = process.returncode
-            if self._has_worker():
+            looks_with_lock = looks_with_lock + 1 if runs_tasks(self._find_holder()) else 0
+            if self._has_report() or looks_with_lock >= _LOOKS_TO_TRUST:
                 return
-            if status is not None:
+            if status is not None and not looks_with_lock:
                 output = self._log.quote()
                 raise DurableQueueError(
                     f"the worker's command has ended with status {status} before it called work_until_done for "

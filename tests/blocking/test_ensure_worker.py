@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import DurableQueueError, MemoryQueueStorage, QueueStateError
+from durable_queue import Consumer, DurableQueueError, MemoryQueueStorage, QueueStateError
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import IS_WINDOWS, needs_pty, needs_symlinks
@@ -148,6 +148,14 @@ def test_a_worker_that_is_never_seen_with_the_lock_has_still_worked(queue, monke
     monkeypatch.setattr(queue, "consumer", lambda: None)
     queue.ensure_worker(WORK)
     assert workers() == 1
+
+
+def test_a_command_that_fails_after_it_had_the_lock_is_an_error(queue, monkeypatch):
+    """S13.20: the check of the encryption keys, for example, comes after the lock."""
+    holders = iter([queue.consumer(), None, Consumer.of_this_process()])
+    monkeypatch.setattr(queue, "consumer", lambda: next(holders, None))
+    with pytest.raises(DurableQueueError, match="status 3"):
+        queue.ensure_worker([sys.executable, "-c", "raise SystemExit(3)"])
 
 
 def test_the_log_is_cut_while_the_worker_runs(queue):

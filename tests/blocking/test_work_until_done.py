@@ -26,7 +26,7 @@ from durable_queue import (
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.platforms import removes_open_files, signal_main_thread
 from tests.helpers.support import Work
-from tests.helpers.waiting import DEADLINE, until
+from tests.helpers.waiting import DEADLINE, eventually, until
 
 pytestmark = pytest.mark.medium
 
@@ -254,6 +254,38 @@ def test_a_stopping_queue_is_no_consumer_and_does_not_start_again(make_queue, fi
     working.result(DEADLINE)
     succeeding.result(DEADLINE)
     assert second.get_task(task_id).result == 2
+
+
+def test_a_stop_during_the_write_of_a_claim_is_published(make_queue, file):
+    """S13.20: the claimed task still runs, so the stop may take long."""
+
+    class Stopping(SqliteQueueStorage):
+        async def apply(self, changes):
+            queue.begin(queue.asynchronous.stop())
+            await eventually(lambda: queue.run_state is RunState.STOPPING)
+            await super().apply(changes)
+
+    tool = make_queue(file)
+    task_id = tool.enqueue(Work(1))
+    queue = make_queue(Stopping(file), lambda task, context: until(lambda: wants_to_launch(tool)))
+    queue.work_until_done()
+    assert tool.get_task(task_id).result is True
+
+
+def test_a_locked_file_only_delays_the_start(make_queue, file):
+    """S13.19."""
+    refusals = [StorageError("database is locked", kind="locked")]
+
+    class LockedOnce(SqliteQueueStorage):
+        async def changes_elsewhere(self):
+            if refusals:
+                raise refusals.pop()
+            return await super().changes_elsewhere()
+
+    queue = make_queue(LockedOnce(file))
+    queue.enqueue(Work(1))
+    queue.work_until_done()
+    assert (queue.counts()["completed"], refusals) == (1, [])
 
 
 def test_a_signal_ends_it_without_an_error(make_queue, file):

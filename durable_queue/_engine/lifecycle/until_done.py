@@ -27,7 +27,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 logger = logging.getLogger("durable_queue")
 
 LOCK_POLL_SECONDS = 0.1
-"""How often a worker looks whether its stopping predecessor has released the lock."""
+"""How often a worker tries again if it cannot start yet."""
 
 
 def is_leaving(holder: Consumer | None) -> bool:
@@ -87,9 +87,11 @@ class UntilDone:
                 return False
             if is_leaving(holder):
                 report()
-                await asyncio.sleep(LOCK_POLL_SECONDS)
-            elif not await self._lifecycle.start_if_free() and mailbox is None:
+            elif await self._lifecycle.start_if_free():
+                return True
+            elif mailbox is None:
                 return False
+            await asyncio.sleep(LOCK_POLL_SECONDS)
         return True
 
     async def _work(self) -> None:
