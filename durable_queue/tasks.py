@@ -44,7 +44,7 @@ _encode_fields = json.JSONEncoder(separators=(",", ":"), check_circular=False).e
 _FAILURE_KINDS: dict[str | None, FailureKind] = {kind: kind for kind in get_args(FailureKind)}
 
 
-class TaskStatus(Enum):  # noqa: PLW1641 - `__hash__` is a slot
+class TaskStatus(Enum):
     """The state of a task. It equals its value, as in ``status == "failed"``, which is its name in canonical JSON."""
 
     PENDING = "pending"
@@ -64,7 +64,11 @@ class TaskStatus(Enum):  # noqa: PLW1641 - `__hash__` is a slot
 
     # Every transaction looks statuses up in dicts and sets. A `__hash__` in Python would add 2 % to the cost of a task,
     # so each member keeps a built-in method in a slot of that name.
-    if not TYPE_CHECKING:  # with these lines, mypy would not know the type of `value`
+    if TYPE_CHECKING:
+        # Type checkers understand neither the slot nor an enum with `__init__`.
+        def __hash__(self) -> int: ...
+
+    else:
         __slots__ = ("__hash__",)
 
         def __init__(self, value: str) -> None:

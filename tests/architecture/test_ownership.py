@@ -113,6 +113,7 @@ def test_only_the_edges_of_the_library_know_about_earlier_releases():
         "storage._boundary",
         "_operator.explained",
         "explanations",
+        "health",
         "mailbox",
         "storage._forwarding",
         "storage._interface",
