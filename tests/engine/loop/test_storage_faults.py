@@ -79,6 +79,8 @@ async def test_calls_raise_while_it_is_unknown_what_a_failed_write_has_stored(
             await call
     flaky.clear()
     clock.advance(SECOND)
+    # The stored outcome can be read before the writer knows of it, and calls still raise until then.
+    await queue.drain()
     assert (await queue.wait(first)).status is TaskStatus.COMPLETED
     assert [(task.id, task.attempts) for task in await queue.get_tasks()] == [(first, 1)]
 
