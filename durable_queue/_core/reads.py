@@ -9,7 +9,7 @@ decides, and that code may wait for the same lock. The write therefore carries t
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping
 
 from durable_queue.changes import KnownDependents, Preconditions
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -21,11 +21,16 @@ class Reads:
     def __init__(self) -> None:
         self.dependents: list[KnownDependents] = []
         self._holders: dict[str, set[str]] = {}
+        self._reopened: set[str] = set()
         self._statuses: dict[str, frozenset[TaskStatus | None]] = {}
 
     def expect_holders(self, key: str, ids: set[str]) -> None:
         """Note the only stored tasks that may be active with a key."""
         self._holders[key] = ids & self._holders.get(key, ids)
+
+    def note_reopened(self, task_id: str) -> None:
+        """Note an ended task to which the write gives its key back."""
+        self._reopened.add(task_id)
 
     def expect_status(self, task_id: str, allowed: frozenset[TaskStatus | None]) -> None:
         """Note the statuses that an id may have; None stands for not stored."""
@@ -33,10 +38,19 @@ class Reads:
         self._statuses[task_id] = allowed if before is None else allowed & before
 
     def preconditions(
-        self, records: Mapping[str, StoredTask | None], ids_by_key: Mapping[str, Collection[str]]
+        self,
+        records: Mapping[str, StoredTask | None],
+        new: Container[str],
+        ids_by_key: Mapping[str, Collection[str]],
     ) -> Preconditions | None:
         """Return the reads that matter to a write of these records, or None."""
-        holders = {key: ids.union(ids_by_key[key]) for key, ids in self._holders.items() if key in ids_by_key}
+        # An adapter may repeat a write, which must not conflict with the holders that it has made itself. A task that
+        # the write only changes is not excused, because another queue may have inserted it after the key was read.
+        holders = {
+            key: seen.union(id_ for id_ in ids_by_key[key] if id_ in new or id_ in self._reopened)
+            for key, seen in self._holders.items()
+            if key in ids_by_key
+        }
         dependents = [
             read._replace(task_ids=deleted)
             for read in self.dependents

@@ -400,6 +400,7 @@ async def _reopen_one(
     if task.deduplication_key is not None:
         mark = len(tx.journal)
         holder = await find_holder(tx, task.deduplication_key)
+        tx.reads.note_reopened(task.id)
         if len(tx.journal) > mark:
             # A holder has expired, and may have taken a shared input with it.
             states = await _states_of(tx, task)

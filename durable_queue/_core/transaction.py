@@ -233,7 +233,7 @@ class Transaction:
 
     def preconditions(self) -> Preconditions | None:
         """Return what the write relies on, or None."""
-        return self.reads.preconditions(self.records, self._by_key)
+        return self.reads.preconditions(self.records, self.new, self._by_key)
 
     def events(self, wanted: tuple[type[QueueEvent], ...] = (QueueEvent,)) -> list[QueueEvent]:
         """Return the events of some classes, to publish after the write, in causal order."""
@@ -357,8 +357,10 @@ class Transaction:
             stored += await self.storage.get_holders_behind_expired(key)
         if self._conflicting:
             stored[:0] = await self._conflicting_with(key)
-        self.reads.expect_holders(key, {task.id for task in stored if not task.status.is_terminal})
-        found = self._overlay(stored, self._by_key.get(key, ()))
+        changed_ids = self._by_key.get(key, ())
+        stored_ids = {task.id for task in stored if not task.status.is_terminal}
+        self.reads.expect_holders(key, stored_ids.union(changed_ids))
+        found = self._overlay(stored, changed_ids)
         active = {
             task.id: task for task in found if task.deduplication_key == key and not task.status.is_terminal
         }

@@ -8,7 +8,7 @@ Transactions run in the writer's own asyncio task, which exists only while there
 caller's wait, and never a write.
 
 A `WriteConflictError` from `apply` means that another queue has changed what the transaction has read. Nothing is
-stored, and the transaction is decided again. Without calls or new tasks, a conflict counts as any other error.
+stored, and the transaction is decided again. Without calls or preconditions, a conflict counts as any other error.
 
 After any other error the writer reads the records back. If the write had a batch, the storage is asked until it
 answers, and nothing else is written meanwhile. Calls wait for that answer for five seconds at most, and then raise.
@@ -337,8 +337,8 @@ class Writer:
                     await self.before_write(tx)
                 await self._parts.storage.apply(tx.changes())
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                # Only calls and new tasks have preconditions. Any other conflict is a fault of the storage.
-                if isinstance(error, WriteConflictError) and (decided or tx.new):
+                # A batch without preconditions cannot conflict, so that would be a fault of the storage.
+                if isinstance(error, WriteConflictError) and (decided or tx.preconditions()):
                     self._give_batch_back(batch)
                     return error
                 if not await self._read_back(tx, batch, decided, error):

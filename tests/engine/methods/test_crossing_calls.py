@@ -11,10 +11,13 @@ from durable_queue import (
     DurableQueue,
     MemoryQueueStorage,
     QueueStorageFailure,
+    TaskCompleted,
+    TaskEnqueued,
     TaskGraph,
     TaskNotFoundError,
     TaskStateError,
     TaskStatus,
+    task,
 )
 from durable_queue.changes import WriteConflictError
 from durable_queue.testing import FlakyStorage, collect_events
@@ -81,6 +84,10 @@ async def as_follower(queue):
     return await with_key(queue, deduplicate_running=False)
 
 
+async def replacing(queue):
+    return await with_key(queue, replace=True)
+
+
 async def in_graph(queue):
     graph = TaskGraph()
     graph.add(Work(), name="keyed", deduplication_key="key")
@@ -143,6 +150,97 @@ async def test_a_retry_of_a_group_leaves_out_a_key_that_was_just_taken(consumer,
     assert (count, await holders(client)) == (1, [new])
 
 
+async def after_key_lookup(queue, call, by):
+    """Do what `overtaken` does, but make the other call just after the queue has looked for the holder of a key."""
+    return await overtaken(queue, call, by, "find_active_by_deduplication_key", after_commit=True)
+
+
+async def with_key_and_id(open_queue, task_id):
+    return await with_key(await open_queue(id_generator=lambda: task_id))
+
+
+@pytest.mark.parametrize("call", [with_key, as_follower, in_graph, replacing])
+@pytest.mark.parametrize(("change", "options"), [("hold", {}), ("reschedule", {"priority": 1})])
+async def test_a_change_of_a_new_holder_does_not_hide_it_from_an_enqueue_in_the_same_write(
+    open_queue, consumer, call, change, options
+):
+    together = asyncio.gather(call(consumer), getattr(consumer, change)("new", **options))
+    (answer, _), _ = await after_key_lookup(consumer, together, with_key_and_id(open_queue, "new"))
+    assert await holders(consumer) == [answer] == ["new"]
+
+
+async def test_a_change_of_a_new_holder_does_not_hide_it_from_a_retry_in_the_same_write(open_queue, consumer):
+    old = await cancelled(consumer, deduplication_key="key")
+    together = asyncio.gather(consumer.retry(old), consumer.hold("new"), return_exceptions=True)
+    (refusal, held), _ = await after_key_lookup(consumer, together, with_key_and_id(open_queue, "new"))
+    assert (await holders(consumer), type(refusal), held) == (["new"], TaskStateError, 1)
+
+
+async def test_the_claim_of_a_new_holder_does_not_hide_it_from_a_spawn_in_the_same_write(open_queue, client):
+    calls = []
+
+    async def spawn_once(task, context):
+        calls.append(context.task_id)
+        if len(calls) == 1:
+            context.spawn(Work(), deduplication_key="key")
+
+    consumer = await open_queue(spawn_once, max_concurrent_tasks=2)
+    spawner = await consumer.enqueue(Work())
+    _, holder = await after_key_lookup(consumer, consumer.start(), with_key(client))
+    await consumer.drain()
+    assert calls == [spawner, holder]
+
+
+@on_a_file
+async def test_a_successor_that_arrives_during_a_claim_is_no_storage_failure(consumer, client, clock):
+    """S2.15: the claim looks for the holder again after it has parked a task, and gets another answer."""
+    began, released = asyncio.Event(), asyncio.Event()
+
+    @task
+    async def child() -> None:
+        began.set()
+        await released.wait()
+
+    @task
+    async def parent() -> None:
+        return child.bind().output
+
+    for function in (child, parent):
+        consumer.register(function)
+    first = await consumer.enqueue(parent.bind(), deduplication_key="key")
+    consumer.set_max_concurrent_tasks(2)
+    await consumer.resume()
+    await began.wait()
+    await consumer.pause()
+    await consumer.cancel(first)
+    other = await consumer.get_task(await consumer.enqueue(Work()))
+    await client.flaky.save(attrs.evolve(other, id="to park", type="unknown", priority=1, sequence=9))
+    with consumer.subscribe(TaskCompleted, QueueStorageFailure) as events:
+        _, successor = await after_key_lookup(consumer, consumer.resume(), with_key(client))
+        event = await anext(events)
+    status = (await consumer.get_task(successor)).status
+    released.set()
+    clock.advance(HOUR)
+    await consumer.drain()
+    assert (type(event), status) == (TaskCompleted, TaskStatus.WAITING)
+    assert (await consumer.get_task(successor)).status is TaskStatus.COMPLETED
+
+
+async def test_a_write_that_an_adapter_repeats_does_not_conflict_with_itself(consumer, monkeypatch):
+    """An adapter may send a write again if the reply was lost."""
+    apply = consumer.flaky.inner.apply
+
+    async def twice(changes):
+        await apply(changes)
+        await apply(changes)
+
+    monkeypatch.setattr(consumer.flaky.inner, "apply", twice)
+    with collect_events(consumer) as events:
+        old = await cancelled(consumer, deduplication_key="key")
+        assert [event.task_id for event in events if isinstance(event, TaskEnqueued)] == [old]
+    assert await consumer.retry(old) == old
+
+
 async def test_a_running_task_gets_one_follower(open_queue, client):
     consumer = await open_queue(handler := Handler())
     running = await with_key(consumer)
@@ -185,6 +283,13 @@ async def test_a_second_holder_that_an_earlier_release_has_stored_keeps_the_key(
     first = await consumer.get_task(await with_key(consumer))
     await consumer.flaky.save(attrs.evolve(first, id="second", sequence=9))
     assert await asyncio.gather(consumer.cancel(first.id), with_key(consumer)) == [True, "second"]
+
+
+async def test_a_second_holder_that_the_same_write_has_cancelled_is_no_conflict(consumer):
+    first = await consumer.get_task(await with_key(consumer))
+    await consumer.flaky.save(attrs.evolve(first, id="second", sequence=9))
+    *_, new = await asyncio.gather(consumer.cancel(first.id), consumer.cancel("second"), with_key(consumer))
+    assert await holders(consumer) == [new]
 
 
 @on_a_file
