@@ -170,6 +170,18 @@ def test_after_a_refusal_the_current_text_is_uploaded(start, server):
     assert server.texts == ["buy", *["buy milk"] * 3]
 
 
+def test_the_label_drops_an_error_while_the_retry_runs(start, server):
+    server.status = 429
+    notes = start()
+    notes.do("type", "buy")
+    notes.do("wait", 3)
+    notes.says("HTTP Error 429")
+    server.answers.clear()
+    notes.do("tick", 30)
+    notes.says("Running")
+    assert notes.do("look")["notice"] == "Running"
+
+
 def test_an_upload_that_a_close_interrupts_is_repeated_before_the_newer_text(start, server, tmp_path):
     server.answers.clear()
     notes = start()
