@@ -101,8 +101,7 @@ class Launch:
             )
         self._reports = _read_reports(self._database)
         if is_leaving(holder):
-            # A successor may be waiting already, and needs this time to report.
-            threading.Event().wait(_SUCCESSOR_SECONDS)
+            self._let_successor_report()
         turn = LockFile(f"{self._database}.worker.lock", str(self._database))
         while not turn.try_acquire():
             if self._has_worker() or not self._pause():
@@ -112,6 +111,12 @@ class Launch:
                 self._wait_for(self._start_process())
         finally:
             turn.release()
+
+    def _let_successor_report(self) -> None:
+        """Wait for the next report of a worker that may already stand behind the stopping one."""
+        end = self._clock.monotonic() + _SUCCESSOR_SECONDS
+        while not self._has_report() and self._clock.monotonic() < end:
+            threading.Event().wait(_POLL_SECONDS)
 
     def _has_worker(self) -> bool:
         return runs_tasks(self._find_holder()) or self._has_report()

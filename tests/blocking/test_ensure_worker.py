@@ -109,13 +109,13 @@ def test_twenty_parallel_calls_start_one_process(queue, make_queue):
 
 def test_one_successor_waits_behind_a_stopping_worker(queue, make_queue, monkeypatch):
     """S13.20."""
-    monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", 1.5)
     stopping = make_queue(storage := SqliteQueueStorage("queue.db"))
     stopping.call(storage.acquire_consumer())
     stopping.call(storage.consumer_mailbox.publish(is_stopped=True, outage=None))
     tool("store", "0")
-    for _ in range(2):
-        queue.ensure_worker(WORK)
+    queue.ensure_worker(WORK)
+    monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", DEADLINE)
+    queue.ensure_worker(WORK)
     stopping.close()
     finish(queue)
     assert workers() == 1
