@@ -1533,10 +1533,9 @@ class DurableQueue:
         )
         self._engine.binding.bind()
         if tree is not None:
-            page = self._engine.tree_counts.page(
+            return await self._engine.queries.get_tree(
                 check_name(tree, "tree"), wanted, newest_first=newest_first, limit=limit, after=after
             )
-            return await self._engine.writer.read(page)
         return await self._engine.queries.get_tasks(
             wanted, newest_first=newest_first, limit=limit, after=after
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Awaitable, Collection
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
@@ -11,6 +12,7 @@ import attrs
 from durable_queue._core.failures import reason_of, status_of
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.methods.tree_counts import counted_tasks
 from durable_queue._util.storage_faults import fault_of, with_cause
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
@@ -50,6 +52,26 @@ class Queries:
 
         # Between two transactions, so that unreadable records met by the worker are not attributed to this list.
         return await self._writer.exclusive(read)
+
+    async def get_tree(
+        self,
+        root_id: str,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool,
+        limit: int | None,
+        after: StoredTask | None,
+    ) -> list[StoredTask]:
+        """Return, in order, the matching tasks among those that `counts` counts for a tree."""
+
+        async def read() -> list[StoredTask]:
+            return [one async for one in counted_tasks(self._parts.storage, root_id) if wanted.matches(one)]
+
+        tasks = await self._writer.read(read())
+        if after is not None:
+            follows = operator.lt if newest_first else operator.gt
+            tasks = [task for task in tasks if follows(order_key(task), order_key(after))]
+        return sorted(tasks, key=order_key, reverse=bool(newest_first))[:limit]
 
     async def records_of(self, ids: Awaitable[Collection[str]], limit: int | None) -> list[StoredTask]:
         """Return, in order, the readable records of the first ids that a query finds."""

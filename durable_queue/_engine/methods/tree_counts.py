@@ -1,9 +1,8 @@
-"""Counts or lists a task and all that it needs, for callers that ask again and again (S23.11)."""
+"""Counts a task and all that it needs, for callers that ask again and again (S23.11)."""
 
 from __future__ import annotations
 
 import asyncio
-import operator
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from functools import partial
@@ -11,8 +10,7 @@ from functools import partial
 from durable_queue._core.trees import walk
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import TaskNotFoundError
-from durable_queue.storage import QueueStorage, TaskFilter
-from durable_queue.storage._ordering import order_key
+from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
 
 Counts = dict[TaskStatus, int]
@@ -25,6 +23,15 @@ REUSE_FACTOR = 20
 
 MOST_KEPT = 256
 """How many answers are kept for that."""
+
+
+async def counted_tasks(storage: QueueStorage, task_id: str) -> AsyncIterator[StoredTask]:
+    """Yield a task and all that it needs, or raise TaskNotFoundError."""
+    if (root := await storage.get(task_id)) is None:
+        raise TaskNotFoundError(task_id)
+    yield root
+    async for task in walk(storage, [root], follows=lambda _: True):
+        yield task
 
 
 class TreeCounts:
@@ -52,29 +59,6 @@ class TreeCounts:
             reading.add_done_callback(partial(self._forget, task_id))
         return dict(await asyncio.shield(reading))
 
-    async def page(
-        self,
-        task_id: str,
-        wanted: TaskFilter,
-        *,
-        newest_first: bool,
-        limit: int | None,
-        after: StoredTask | None,
-    ) -> list[StoredTask]:
-        """Return a page of the counted tasks that match a filter, or raise TaskNotFoundError."""
-        tasks = [task async for task in self._members(task_id) if wanted.matches(task)]
-        if after is not None:
-            follows = operator.lt if newest_first else operator.gt
-            tasks = [task for task in tasks if follows(order_key(task), order_key(after))]
-        return sorted(tasks, key=order_key, reverse=bool(newest_first))[:limit]
-
-    async def _members(self, task_id: str) -> AsyncIterator[StoredTask]:
-        if (root := await self._storage.get(task_id)) is None:
-            raise TaskNotFoundError(task_id)
-        yield root
-        async for task in walk(self._storage, [root], follows=lambda _: True):
-            yield task
-
     def _forget(self, task_id: str, reading: asyncio.Task[Counts]) -> None:
         if self._readings.get(task_id) is reading:
             del self._readings[task_id]
@@ -86,7 +70,7 @@ class TreeCounts:
         began = self._clock.monotonic()
         self._kept.pop(task_id, None)
         counts = dict.fromkeys(TaskStatus, 0)
-        async for task in self._members(task_id):
+        async for task in counted_tasks(self._storage, task_id):
             counts[task.status] += 1
         if sum(counts.values()) > EXACT_UP_TO:
             now = self._clock.monotonic()
