@@ -6,17 +6,22 @@ from __future__ import annotations
 
 import asyncio
 import os
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeGuard
 
 if TYPE_CHECKING:
     from durable_queue.postgres import PostgresQueueStorage
     from durable_queue_sqlite import SqliteQueueStorage
 
 
+def is_address(place: object) -> TypeGuard[str]:
+    """Whether a place is the address of a server, and not a path."""
+    return isinstance(place, str) and "://" in place
+
+
 def storage_at(place: object) -> SqliteQueueStorage | PostgresQueueStorage:
     """Return the storage for a path or an address, not yet open."""
     # An address is never repeated in a message, because it may hold a password.
-    if isinstance(place, str) and "://" in place:
+    if is_address(place):
         if not place.lstrip().startswith("postgres"):
             raise ValueError("storage must be the plain path of a SQLite file, or a postgresql:// address")
         from durable_queue.postgres import PostgresQueueStorage

@@ -53,11 +53,13 @@ class Internals:
     Attributes:
         registry: its functions.
         clock: its clock.
+        limiter: its limits and gates.
     """
 
     def __init__(self, queue: ScriptQueue) -> None:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
+        self.limiter = self._engine.limiter
         # An attempt sets `_is_asked` to wake the caller's thread.
         # That thread sets `_has_answered` with its next call into the loop.
         self._is_asked, self._has_answered = asyncio.Event(), asyncio.Event()

@@ -141,7 +141,7 @@ class Session:
         self._queue = queue
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
-        self._waiting = Waiting(queue, self._internals, self._messages, options.get("gates") or {})
+        self._waiting = Waiting(queue, self._internals, self._messages)
         self._has_explained_wait = False
         self._list: CallList | None = None
 

@@ -8,7 +8,7 @@ import sys
 from subprocess import list2cmdline
 from typing import Any
 
-from durable_queue._own_storage import storage_at
+from durable_queue._own_storage import is_address, storage_at
 from durable_queue.capabilities import Capability
 from durable_queue.storage import QueueStorage
 from durable_queue.storage._boundary import StorageBoundary
@@ -31,8 +31,7 @@ def storage_for(given: Any) -> tuple[QueueStorage, str]:
             )
         path = getattr(given, "path", None)
         return given, _quoted(path) if isinstance(path, str) else "FILE"
-    storage = storage_at(given)
-    return storage, _quoted(os.fsdecode(given)) if hasattr(storage, "path") else "ADDRESS"
+    return storage_at(given), "ADDRESS" if is_address(given) else _quoted(os.fsdecode(given))
 
 
 def _quoted(path: str) -> str:

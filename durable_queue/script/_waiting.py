@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from durable_queue._util.storage_faults import fault_of
@@ -11,7 +11,6 @@ from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import StorageError
 from durable_queue.events import QueueStorageFailure
-from durable_queue.gates import ManualGate
 from durable_queue.script._internals import Internals
 from durable_queue.script._marks import mark_of
 from durable_queue.script._messages import Messages, say, waiting_for_storage
@@ -33,15 +32,11 @@ class Waiting:
         queue: paused.
         internals: those of the queue.
         messages: make the error for a storage that is gone.
-        gates: its gates, by name.
     """
 
-    def __init__(
-        self, queue: BlockingQueue, internals: Internals, messages: Messages, gates: Mapping[str, ManualGate]
-    ) -> None:
+    def __init__(self, queue: BlockingQueue, internals: Internals, messages: Messages) -> None:
         self._queue, self._internals, self._messages = queue, internals, messages
-        self._registry, self._clock = internals.registry, internals.clock
-        self._gates = gates
+        self._clock = internals.clock
         self._explained_faults: set[str] = set()
 
     def until_idle(self, tick: Callable[[], object], on_long_wait: Callable[[StoredTask], object]) -> None:
@@ -122,10 +117,8 @@ class Waiting:
     def _can_still_start(self, task: StoredTask) -> bool:
         if task.status is TaskStatus.RUNNING:
             return True
-        found = self._registry.types.get(task.type)
-        gates = [self._gates[name] for name in found.gates] if found else []
-        # A subclass such as `PollingGate` opens by itself. A manual gate would need the caller, who is waiting here.
-        return not task.held and all(gate.is_open or type(gate) is not ManualGate for gate in gates)
+        # A manual gate would need the caller, who is waiting here.
+        return not task.held and self._internals.limiter.closed_manual_gate(task.type) is None
 
     def _skip_time(self, awaited: StoredTask) -> bool:
         """Move a fake clock to its next timer, if the awaited task waits for a time; return whether it has moved."""
