@@ -34,8 +34,8 @@ async def describe(queue: DurableQueue) -> str:
     if not tasks or tasks[0].status == "completed":
         return "Uploaded" if tasks else ""
     why = await queue.explain(tasks[0].id)
-    first = why.cause or why  # it may wait behind an older upload
-    failure = None if first.status == "running" else first.failure
+    cause = why.cause or why  # it may wait behind an older upload
+    failure = None if cause.status == "running" else cause.failure
     return f"{why.short}: {failure.error}" if failure else why.short
 
 

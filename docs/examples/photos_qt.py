@@ -59,11 +59,12 @@ class Window(QtWidgets.QWidget):
 
         self.timer = QtCore.QTimer(self, interval=500)
         self.timer.timeout.connect(self.refresh)
-        if jobs := queue.get_tasks(type=album, newest_first=True, limit=1):
+        if jobs := queue.get_tasks(type=album, group=str(folder), newest_first=True, limit=1):
             self.follow(jobs[0].id)
 
     def start(self) -> None:
-        self.follow(self.queue.enqueue(album.bind(self.folder), name="Album", deduplication_key="album"))
+        call, key = album.bind(self.folder), str(self.folder)
+        self.follow(self.queue.enqueue(call, name="Album", group=key, deduplication_key=key))
 
     def cancel(self) -> None:
         cancelling = self.queue.begin(self.queue.asynchronous.cancel(self.job))

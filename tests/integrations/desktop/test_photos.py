@@ -62,6 +62,23 @@ def test_a_double_click_starts_one_job_and_start_after_cancel_does_the_rest(star
     assert photos.do("jobs") == ["cancelled", "completed"]
 
 
+def test_another_folder_gets_its_own_job(start, tmp_path):
+    photos = start()
+    photos.click("Start")
+    photos.shows(percent=50)
+    photos.kill()
+
+    (tmp_path / "other").mkdir()
+    Image.new("RGB", (8, 8)).save(tmp_path / "other" / "c.jpg")
+    photos = start("other")
+    photos.click("Start")
+    photos.shows(status="Completed")
+    assert (tmp_path / "other" / "small" / "c.jpg").exists()
+    photos.kill()
+
+    start().shows(status="2 of 3")
+
+
 def test_a_broken_photo_is_listed_and_stops_nothing(start, tmp_path):
     (tmp_path / "a.jpg").write_text("no photo")
     photos = start()
