@@ -40,14 +40,14 @@ class Reads:
     def preconditions(
         self,
         records: Mapping[str, StoredTask | None],
-        new: Container[str],
+        new_ids: Container[str],
         ids_by_key: Mapping[str, Collection[str]],
     ) -> Preconditions | None:
         """Return the reads that matter to a write of these records, or None."""
-        # An adapter may repeat a write, which must not conflict with the holders that it has made itself. A task that
-        # the write only changes is not excused, because another queue may have inserted it after the key was read.
+        # A write may be applied twice (C9.5), so the tasks that it inserts or reopens may hold the key. Every lookup
+        # must have seen any other holder, even one that the write changes, because another queue may have added it.
         holders = {
-            key: seen.union(id_ for id_ in ids_by_key[key] if id_ in new or id_ in self._reopened)
+            key: seen.union(id_ for id_ in ids_by_key[key] if id_ in new_ids or id_ in self._reopened)
             for key, seen in self._holders.items()
             if key in ids_by_key
         }

@@ -359,6 +359,7 @@ class Transaction:
             stored[:0] = await self._conflicting_with(key)
         changed_ids = self._by_key.get(key, ())
         stored_ids = {task.id for task in stored if not task.status.is_terminal}
+        # The storage may not return a holder that this transaction has already changed.
         self.reads.expect_holders(key, stored_ids.union(changed_ids))
         found = self._overlay(stored, changed_ids)
         active = {

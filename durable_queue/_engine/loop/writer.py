@@ -337,7 +337,7 @@ class Writer:
                     await self.before_write(tx)
                 await self._parts.storage.apply(tx.changes())
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-                # A batch without preconditions cannot conflict, so that would be a fault of the storage.
+                # If the write has neither calls nor preconditions, a conflict is a fault of the storage.
                 if isinstance(error, WriteConflictError) and (decided or tx.preconditions()):
                     self._give_batch_back(batch)
                     return error

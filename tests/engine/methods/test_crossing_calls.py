@@ -227,7 +227,7 @@ async def test_a_successor_that_arrives_during_a_claim_is_no_storage_failure(con
 
 
 async def test_a_write_that_an_adapter_repeats_does_not_conflict_with_itself(consumer, monkeypatch):
-    """An adapter may send a write again if the reply was lost."""
+    """C9.5: an adapter may send a write again if the reply was lost."""
     apply = consumer.flaky.inner.apply
 
     async def twice(changes):
