@@ -12,7 +12,7 @@ import attrs
 from durable_queue._core.failures import reason_of, status_of
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.methods.tree_counts import counted_tasks
+from durable_queue._engine.methods.tree_counts import tasks_of_tree
 from durable_queue._util.storage_faults import fault_of, with_cause
 from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
@@ -65,7 +65,7 @@ class Queries:
         """Return, in order, the matching tasks among those that `counts` counts for a tree."""
 
         async def read() -> list[StoredTask]:
-            return [one async for one in counted_tasks(self._parts.storage, root_id) if wanted.matches(one)]
+            return [one async for one in tasks_of_tree(self._parts.storage, root_id) if wanted.matches(one)]
 
         tasks = await self._writer.read(read())
         if after is not None:

@@ -25,7 +25,7 @@ MOST_KEPT = 256
 """How many answers are kept for that."""
 
 
-async def counted_tasks(storage: QueueStorage, task_id: str) -> AsyncIterator[StoredTask]:
+async def tasks_of_tree(storage: QueueStorage, task_id: str) -> AsyncIterator[StoredTask]:
     """Yield a task and all that it needs, or raise TaskNotFoundError."""
     if (root := await storage.get(task_id)) is None:
         raise TaskNotFoundError(task_id)
@@ -70,7 +70,7 @@ class TreeCounts:
         began = self._clock.monotonic()
         self._kept.pop(task_id, None)
         counts = dict.fromkeys(TaskStatus, 0)
-        async for task in counted_tasks(self._storage, task_id):
+        async for task in tasks_of_tree(self._storage, task_id):
             counts[task.status] += 1
         if sum(counts.values()) > EXACT_UP_TO:
             now = self._clock.monotonic()
