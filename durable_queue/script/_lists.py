@@ -43,16 +43,18 @@ class CallList:
         registry.types[LIST].notices.given.add(notices.JSON)
         drafts = Drafting(Drafter(registry, clock), listed_nodes(self.calls, {}), clock.now())
         records = (one.record for one in islice(drafts, len(self.calls)))
-        texts = [(one.type, one.payload_text, one.metadata_text or "") for one in records]
+        texts = [
+            (one.type, one.payload_text, (one.metadata_text or "") + (one.name or "")) for one in records
+        ]
         order = sorted(range(len(texts)), key=texts.__getitem__)
         rank_of = {index: str(rank) for rank, index in enumerate(order)}
         self._ranks = [rank_of[index] for index in range(len(texts))]
         # The real defaults need not be stored. None would give `output_or` the same identity as `output`.
         outputs = [call.output_or(0) if default else call.output for call, default in self._sources]
-        # If metadata decides a rank, it is part of the identity. Otherwise a change would swap the results.
-        has_equal_calls = len({text[:2] for text in texts}) < len(texts)
+        # Metadata and names that decide a rank are part of the identity. Otherwise a change would swap the results.
+        labels_decide = len({text[:2] for text in texts}) < len(set(texts))
         ranked = {
-            rank_of[index] + (texts[index][2] if has_equal_calls else ""): outputs[index] for index in order
+            rank_of[index] + (texts[index][2] if labels_decide else ""): outputs[index] for index in order
         }
         digests = identity_of(_root.bind(ranked), registry, clock)
         root = _root.bind(dict(zip(self._ranks, outputs, strict=True)))

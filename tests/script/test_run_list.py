@@ -168,15 +168,28 @@ def test_a_failure_names_its_item_and_the_next_run_goes_on_in_any_order(store, c
     assert LIST not in said + caplog.text + "".join(format_exception(error))
 
 
-def test_equal_calls_with_other_metadata_keep_their_results_in_another_order():
+def test_metadata_that_tells_no_calls_apart_may_change():
+    """S30.21."""
+
+    def traced(trace):
+        return [upper.bind(word).options(metadata={"trace": trace}) for word in "aab"]
+
+    fail(traced("first"), store := MemoryQueueStorage(), "b")
+    assert run(traced("second"), store) == ["A", "A", "B"]
+
+
+@pytest.mark.parametrize("option", ["metadata", "name"])
+def test_calls_that_differ_only_in_an_option_keep_their_results_in_another_order(option):
     """S30.21."""
 
     @task
     def tenant() -> str:
-        return upper(TaskContext.current().metadata["tenant"])
+        context = TaskContext.current()
+        return upper(context.metadata.get("tenant", context.record.name))
 
     def for_each(names):
-        return [tenant.bind().options(metadata={"tenant": name}) for name in names]
+        values = names if option == "name" else [{"tenant": name} for name in names]
+        return [tenant.bind().options(**{option: value}) for value in values]
 
     fail(for_each("abc"), store := MemoryQueueStorage(), "a", tasks=[tenant])
     with pytest.raises(QueueStateError, match="another list"):
