@@ -281,7 +281,7 @@ class BlockingQueue:
         fails raises no error here, and ``sys.exit()`` in a task only fails its attempt.
 
         If another queue runs the tasks, this returns at once. It also returns after `stop`, and after a signal inside
-        `stop_on_signals`.
+        `stop_on_signals`. It waits while another program has locked the storage.
 
         Raises:
             QueueStateError: the call comes from a task of this queue.

@@ -35,9 +35,6 @@ logger = logging.getLogger("durable_queue")
 PATIENCE, _POLL_SECONDS = 10.0, 0.02
 """For how many seconds a caller waits for the worker, and how many seconds apart it looks."""
 
-_LOOKS_TO_TRUST = 25
-"""How long a new consumer that does not report must keep the lock. A start can still fail after it has the lock."""
-
 _SUCCESSOR_SECONDS = 3 * LOCK_POLL_SECONDS
 
 _STARTED_FOR = "DURABLE_QUEUE_WORKER_OF"
@@ -104,7 +101,7 @@ class Launch:
             self._let_successor_report()
         turn = LockFile(f"{self._database}.worker.lock", str(self._database))
         while not turn.try_acquire():
-            if self._has_worker() or not self._pause():
+            if self._has_report() or not self._pause():
                 return
         try:
             if not self._has_worker():
@@ -164,18 +161,17 @@ class Launch:
     def _wait_for(self, process: subprocess.Popen[bytes]) -> None:
         # The thread sets `returncode`, and leaves no zombie in a program that outlives its worker.
         threading.Thread(target=process.wait, name="durable_queue worker", daemon=True).start()
-        looks_with_lock = 0
         while self._pause():
             # Read first, because the process may work and end during the look.
             status = process.returncode
-            looks_with_lock = looks_with_lock + 1 if runs_tasks(self._find_holder()) else 0
-            if self._has_report() or looks_with_lock >= _LOOKS_TO_TRUST:
+            # A start can still fail after it has the lock, so the lock counts only once our process has ended.
+            if self._has_report() or (status is not None and self._has_worker()):
                 return
-            if status is not None and not looks_with_lock:
+            if status is not None:
                 output = self._log.quote()
                 raise DurableQueueError(
-                    f"the worker's command has ended with status {status} before it called work_until_done for "
-                    f"{self._database}; the tasks stay stored. "
+                    f"the worker's command has ended with status {status} before work_until_done had started the "
+                    f"queue of {self._database}; the tasks stay stored. "
                     + (
                         f"Its log, {self._log}, ends with:\n{output}"
                         if output

@@ -1,15 +1,18 @@
 """`ensure_worker`, with real processes."""
 
+import math
 import os
 import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from itertools import count
 from pathlib import Path
 
 import pytest
 
-from durable_queue import Consumer, DurableQueueError, MemoryQueueStorage, QueueStateError
+from durable_queue import DurableQueueError, MemoryQueueStorage, QueueStateError
+from durable_queue.blocking._launcher import _read_reports
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import IS_WINDOWS, needs_pty, needs_symlinks
@@ -39,6 +42,20 @@ with BlockingQueue("queue.db", tasks=[job], start=False) as queue:
         queue.enqueue(job.bind(int(sys.argv[2])))
         if sys.argv[1] == "add":
             queue.ensure_worker([sys.executable, __file__, "work"])
+"""
+FAILING_START = """
+import asyncio, os
+from durable_queue import BlockingQueue
+from durable_queue_sqlite import SqliteQueueStorage
+
+class Failing(SqliteQueueStorage):
+    async def changes_elsewhere(self):
+        while os.path.exists("stay"):
+            await asyncio.sleep(0.01)
+        raise ValueError("cannot start")
+
+with BlockingQueue(Failing("queue.db"), start=False) as queue:
+    queue.work_until_done()
 """
 WORK = [sys.executable, "tool.py", "work"]
 LOG, STAY = Path("queue.db.log"), Path("stay")
@@ -114,7 +131,7 @@ def test_one_successor_waits_behind_a_stopping_worker(queue, make_queue, monkeyp
     stopping.call(storage.consumer_mailbox.publish(is_stopped=True, outage=None))
     tool("store", "0")
     queue.ensure_worker(WORK)
-    monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", DEADLINE)
+    monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", math.inf)
     queue.ensure_worker(WORK)
     stopping.close()
     finish(queue)
@@ -152,10 +169,16 @@ def test_a_worker_that_is_never_seen_with_the_lock_has_still_worked(queue, monke
 
 def test_a_command_that_fails_after_it_had_the_lock_is_an_error(queue, monkeypatch):
     """S13.20: the check of the encryption keys, for example, comes after the lock."""
-    holders = iter([queue.consumer(), None, Consumer.of_this_process()])
-    monkeypatch.setattr(queue, "consumer", lambda: next(holders, None))
-    with pytest.raises(DurableQueueError, match="status 3"):
-        queue.ensure_worker([sys.executable, "-c", "raise SystemExit(3)"])
+    looks = count()
+
+    def fail_after_some_looks(database):
+        if queue.consumer() is not None and next(looks) == 50:
+            STAY.unlink()
+        return _read_reports(database)
+
+    monkeypatch.setattr("durable_queue.blocking._launcher._read_reports", fail_after_some_looks)
+    with pytest.raises(DurableQueueError, match="ValueError: cannot start"):
+        queue.ensure_worker([sys.executable, "-c", FAILING_START])
 
 
 def test_the_log_is_cut_while_the_worker_runs(queue):

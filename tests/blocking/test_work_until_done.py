@@ -12,6 +12,7 @@ import pytest
 from durable_queue import (
     DurableQueueError,
     ManualGate,
+    MemoryQueueStorage,
     PollingGate,
     QueueStateError,
     RateLimit,
@@ -23,6 +24,7 @@ from durable_queue import (
     stop_on_signals,
     task,
 )
+from durable_queue.testing import FlakyStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.platforms import removes_open_files, signal_main_thread
 from tests.helpers.support import Work
@@ -286,6 +288,15 @@ def test_a_locked_file_only_delays_the_start(make_queue, file):
     queue.enqueue(Work(1))
     queue.work_until_done()
     assert (queue.counts()["completed"], refusals) == (1, [])
+
+
+def test_a_locked_storage_without_a_mailbox_is_not_taken_for_another_consumer(make_queue):
+    """S13.19."""
+    queue = make_queue(storage := FlakyStorage(MemoryQueueStorage()))
+    queue.enqueue(Work(1))
+    storage.fail("acquire_consumer", error=StorageError("database is locked", kind="locked"))
+    queue.work_until_done()
+    assert queue.counts()["completed"] == 1
 
 
 def test_a_signal_ends_it_without_an_error(make_queue, file):

@@ -51,7 +51,6 @@ from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.run_status import Move, Phase
-from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.storage_faults import name_with_cause
 from durable_queue.clock import TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
@@ -155,14 +154,12 @@ class Lifecycle:
         wait.end()
 
     async def start_if_free(self) -> bool:
-        """Become the consumer, or return False without a word if the consumer lock or the storage is in use."""
+        """Become the consumer, or return False without a word if another queue has the lock."""
         self._prepare_start()
         try:
             await self._consume(paused=False)
-        except Exception as error:
-            if isinstance(error, QueueInUseError) or is_locked(error):
-                return False
-            raise
+        except QueueInUseError:
+            return False
         return True
 
     def _prepare_start(self) -> None:
@@ -372,7 +369,8 @@ class Lifecycle:
         self._move(Move.BEGIN_STOP)
         if not self._is_all_written() and (mailbox := self._parts.storage.consumer_mailbox) is not None:
             # `ensure_worker` then starts a successor. The stop neither waits for this notice nor fails over it.
-            notice = self._writer.exclusive(lambda: mailbox.publish_stopping())  # noqa: PLW0108 - a wrapper may lack it
+            # That includes a missing method, in a wrapper that was written for the mailbox of an earlier release.
+            notice = self._writer.exclusive(lambda: mailbox.publish_stopping())  # noqa: PLW0108 - see above
             notice.add_done_callback(lambda done: done.cancelled() or done.exception())
         # An attempt that waits for an equal call has not begun its work, so the stop does not wait for it.
         self._parts.services.cache.turns.wake_all()

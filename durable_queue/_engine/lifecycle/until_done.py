@@ -18,6 +18,7 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.standstill import StandstillWatch
+from durable_queue._engine.storage_faults import is_locked
 from durable_queue.errors import StorageError
 from durable_queue.health import Consumer, RunState
 from durable_queue.storage import pages
@@ -77,7 +78,7 @@ class UntilDone:
         await self._lifecycle.stop(grace)
 
     async def _start(self, report: Callable[[], None]) -> bool:
-        """Return whether this queue is the consumer. Wait while the holder of the lock runs no tasks."""
+        """Return whether this queue is the consumer. Wait for a locked storage, and for a holder that runs no tasks."""
         status, mailbox = self._parts.status, self._parts.storage.consumer_mailbox
         if status.state is RunState.STANDBY:
             await self._stop()
@@ -85,12 +86,16 @@ class UntilDone:
             holder = None if mailbox is None else await mailbox.consumer()
             if runs_tasks(holder) or self._is_stopped_by_others:
                 return False
-            if is_leaving(holder):
-                report()
-            elif await self._lifecycle.start_if_free():
-                return True
-            elif mailbox is None:
-                return False
+            try:
+                if is_leaving(holder):
+                    report()
+                elif await self._lifecycle.start_if_free():
+                    return True
+                elif mailbox is None:
+                    return False
+            except StorageError as error:
+                if not is_locked(error):
+                    raise
             await asyncio.sleep(LOCK_POLL_SECONDS)
         return True
 
