@@ -126,13 +126,12 @@ class Launch:
         if self._clock.monotonic() < self._deadline:
             threading.Event().wait(_POLL_SECONDS)
             return True
-        if self._find_holder() is None:
-            logger.warning(
-                "the worker has not begun within %.0f s; if the tasks do not run, read %s",
-                PATIENCE,
-                self._log,
-                extra={"task_id": None, "task_type": None},
-            )
+        logger.warning(
+            "the worker has not begun work_until_done within %.0f s; if the tasks do not run, read %s",
+            PATIENCE,
+            self._log,
+            extra={"task_id": None, "task_type": None},
+        )
         return False
 
     def _start_process(self) -> subprocess.Popen[bytes]:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import DurableQueueError, MemoryQueueStorage, QueueStateError
-from durable_queue.blocking._launcher import _read_reports
+from durable_queue.blocking._launcher import Launch, _read_reports
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import IS_WINDOWS, needs_pty, needs_symlinks
@@ -157,6 +157,24 @@ def test_a_slow_worker_gets_a_warning_and_still_works(queue, monkeypatch, caplog
     finish(queue)
     [message] = caplog.messages
     assert message.endswith("queue.db.log")
+
+
+def test_a_command_that_consumes_without_work_until_done_gets_a_warning(queue, monkeypatch, caplog):
+    """S13.20."""
+    start_process = Launch._start_process
+
+    def start_and_wait_for_lock(launch):
+        process = start_process(launch)
+        until(queue.consumer)
+        return process
+
+    tool("store", "0")
+    Path("tool.py").write_text(TOOL.replace("queue.work_until_done()", "queue.start(); queue.drain()"))
+    monkeypatch.setattr(Launch, "_start_process", start_and_wait_for_lock)
+    monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", 0)
+    queue.ensure_worker(WORK)
+    finish(queue)
+    assert "has not begun work_until_done" in caplog.text
 
 
 def test_a_worker_that_is_never_seen_with_the_lock_has_still_worked(queue, monkeypatch):
