@@ -30,7 +30,7 @@ async def read(queue: DurableQueue, job: str) -> tuple[bool, str, int, list[str]
     counts = await queue.counts(tree=job)  # includes the job itself
     done, total = counts["completed"] + counts["failed"], sum(counts.values())
     ended = done + counts["cancelled"] == total
-    status = (await queue.explain(job)).short if ended else f"{done} of {total - 1}"
+    status = (await queue.explain(job)).short if ended or total == 1 else f"{done} of {total - 1}"
     failed = await queue.get_tasks(tree=job, status="failed")
     errors = [f"{one.name} failed: {one.last_failure.error}" for one in failed if one.last_failure]
     return ended, status, 100 * done // total, errors

@@ -79,6 +79,20 @@ def test_another_folder_gets_its_own_job(start, tmp_path):
     start().shows(status="2 of 3")
 
 
+def test_a_job_behind_that_of_another_folder_says_so(start, tmp_path):
+    for number in range(3):
+        Image.new("RGB", (8, 8)).save(tmp_path / f"slow{number}.jpg")
+    photos = start()
+    photos.click("Start")
+    photos.shows(status="2 of 6")
+    photos.kill()
+
+    (tmp_path / "other").mkdir()
+    photos = start("other")
+    photos.click("Start")
+    photos.shows(status="Waiting for its turn")
+
+
 def test_a_broken_photo_is_listed_and_stops_nothing(start, tmp_path):
     (tmp_path / "a.jpg").write_text("no photo")
     photos = start()
