@@ -43,9 +43,6 @@ async def enqueue(side: Side, call: Call, plan: Plan, way: Way, *, is_stopped: b
     elsewhere = way == ELSEWHERE and (needs_no_mailbox or side.storage.consumer_mailbox is not None)
 
     if call.wrong:
-        if call.wrong in ("no key", "depends_on", "outputs"):
-            # These are refused only once they have a time of creation, which S1.9 allows.
-            side.oracle.created_at(elsewhere=way == ELSEWHERE and side.storage.consumer_mailbox is not None)
         await _expect_refusal(side, partial(_wrong_call, side, call.wrong, task, options), way)
         return
 

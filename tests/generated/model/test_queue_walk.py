@@ -84,6 +84,11 @@ def test_the_model_knows_that_a_task_of_a_turn_may_have_the_key_of_the_input():
     tell_stories([455895], draw=story_of_changes)
 
 
+def test_a_refused_replacing_call_takes_no_time_of_creation():
+    """S1.9: this shows when the clock is then set back."""
+    tell_stories([494456], draw=story_of_changes)
+
+
 def test_the_law_alone_finds_a_call_that_is_dropped(monkeypatch):
     enqueue = DurableQueue.enqueue
     monkeypatch.setattr(
