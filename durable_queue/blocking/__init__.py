@@ -164,7 +164,7 @@ class BlockingQueue:
         self._clock: QueueClock = options.get("clock") or SystemQueueClock()
         self._stop_grace: Duration | None = options.get("stop_grace")
         with without_our_frames:
-            self._storage = storage if isinstance(storage, QueueStorage) else storage_at(storage)
+            self._storage = storage_at(storage) if isinstance(storage, str | os.PathLike) else storage
             self.asynchronous = self._asynchronous_class(self._storage, **{**options, "clock": self._clock})
         # A standby is usually part of a web worker, which would go on without its queue. The next worker would then
         # take the same task over, and lose its queue too.
