@@ -170,6 +170,8 @@ def test_a_command_that_consumes_without_work_until_done_gets_a_warning(queue, m
 
     tool("store", "0")
     Path("tool.py").write_text(TOOL.replace("queue.work_until_done()", "queue.start(); queue.drain()"))
+    # Only `work_until_done` lets the task print a character that a Windows code page lacks.
+    monkeypatch.setenv("PYTHONUTF8", "1")
     monkeypatch.setattr(Launch, "_start_process", start_and_wait_for_lock)
     monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", 0)
     queue.ensure_worker(WORK)
