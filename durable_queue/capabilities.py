@@ -56,6 +56,9 @@ class Capability(Flag):
     CACHE = auto()
     """It keeps the results of cached functions: it has `get_entries` and `purge_entries`, and `apply`
     takes `SaveEntry`. Needs `ATOMIC`."""
+    IN_ORDER = auto()
+    """It keeps `in_order`, `reached_front`, `behind` and `outlasts`, and `find_active_by_deduplication_key` finds a
+    record by its `indexed_key`. Without it, a task with `in_order` is refused. Needs `CHILDREN`."""
 
 
 class Request(NamedTuple):

@@ -360,6 +360,8 @@ class StoredTask:
             a parent also has the held spawns of its old children.
         runs_once: whether its function had `rerun_interrupted=False` when it was enqueued.
         is_replacing: whether its arguments come from a call with `replace=True`.
+        in_order: whether it waits for the earlier tasks of its group that have this option too.
+        reached_front: whether it has `in_order`, and no earlier task was left to wait for. A retry by hand resets it.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -421,6 +423,8 @@ class StoredTask:
     held_spawns: frozenset[str] = attrs.field(default=frozenset(), eq=False)
     runs_once: bool = attrs.field(default=False, eq=False)
     is_replacing: bool = attrs.field(default=False, eq=False)
+    in_order: bool = attrs.field(default=False, eq=False)
+    reached_front: bool = attrs.field(default=False, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.

@@ -406,6 +406,8 @@ def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each fie
     copy.held_spawns = task.held_spawns
     copy.runs_once = task.runs_once
     copy.is_replacing = task.is_replacing
+    copy.in_order = task.in_order
+    copy.reached_front = task.reached_front
     return copy
 
 

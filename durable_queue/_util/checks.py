@@ -27,6 +27,9 @@ NAME_LIMIT = 1_000
 AUTOMATIC = "#"
 """The prefix of generated graph node names, which is not allowed in ids and given names."""
 
+FRONT_PREFIX = "#front of in_order:"
+"""The prefix of the keys by which the queue finds the front of a group. No deduplication key may have it."""
+
 
 def check_name(value: object, what: str) -> str:
     """Return a valid id, type, key, group or reference. Errors name the argument `what`, never its value.

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
+from hashlib import blake2b
 from operator import attrgetter
 
 import attrs
 
+from durable_queue._util.checks import FRONT_PREFIX
 from durable_queue.errors import DependencyCycleError
 from durable_queue.health import Survey
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
@@ -122,3 +124,17 @@ def counted_by_minute(instants: Iterable[datetime], since: datetime) -> dict[dat
     since, minute = since.astimezone(UTC), timedelta(minutes=1)
     counts = Counter((instant - since) // minute if instant > since else 0 for instant in instants)
     return {since + number * minute: count for number, count in counts.items()}
+
+
+def indexed_key(task: StoredTask) -> str | None:
+    """Return the key by which `find_active_by_deduplication_key` finds an active record, or None.
+
+    That is its `deduplication_key`. A task with `in_order` has none, and gets a key of its group at the front.
+    """
+    return front_key(str(task.group)) if task.reached_front else task.deduplication_key
+
+
+def front_key(group: str) -> str:
+    """Return the `indexed_key` of the task at the front of a group. It is a stored format."""
+    # A digest, because the name of a group may be as long as the longest key.
+    return FRONT_PREFIX + blake2b(group.encode(), digest_size=16).hexdigest()
