@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, Literal
@@ -17,12 +18,28 @@ __all__ = ["RetryPolicy"]
 _MICROSECOND = timedelta(microseconds=1)
 _MAX_MICROS = MAX_WAIT // _MICROSECOND
 
+ENDLESS = 2**31 - 1
+"""The `max_attempts` that stands for ``math.inf``. Earlier releases and adapters can read only an integer."""
 
-def _check_attempts(_: Any, __: Any, value: object) -> None:
+
+def of_attempts(max_attempts: int) -> str:
+    """Return the end of a text such as ``attempt 2 of 5``. It is empty for a task that is retried without end."""
+    return "" if max_attempts == ENDLESS else f" of {max_attempts}"
+
+
+def attempts_text(max_attempts: int) -> str:
+    """Return `max_attempts` for a table or a repr."""
+    return "inf" if max_attempts == ENDLESS else str(max_attempts)
+
+
+def _attempts(value: float) -> int:
+    if value == math.inf:
+        return ENDLESS
     if type(value) is not int:
-        raise TypeError("max_attempts must be an int")
+        raise TypeError("max_attempts must be an int or math.inf")
     if value < 1:
         raise ValueError("max_attempts must be at least 1")
+    return value
 
 
 def _delay(value: Duration, what: str) -> timedelta:
@@ -48,7 +65,7 @@ class RetryPolicy:
 
     Attributes:
         kind: which of these three methods has made the policy.
-        max_attempts: the number of attempts in all, including the first.
+        max_attempts: the number of attempts in all, including the first. ``math.inf`` becomes a very large int.
         initial_delay: the wait after the first attempt.
         max_delay: the longest wait, or None. No wait is longer than 365 days.
         jitter: whether the waits are randomized.
@@ -56,7 +73,7 @@ class RetryPolicy:
     """
 
     kind: Literal["none", "fixed", "exponential"]
-    max_attempts: int = attrs.field(default=1, validator=_check_attempts)
+    max_attempts: int = attrs.field(default=1, converter=_attempts, repr=attempts_text)
     initial_delay: timedelta = attrs.field(default=timedelta(0), converter=_initial_delay)
     max_delay: timedelta | None = attrs.field(default=None, converter=_max_delay)
     jitter: bool = attrs.field(default=False, validator=attrs.validators.instance_of(bool))
@@ -75,11 +92,12 @@ class RetryPolicy:
         return _NONE
 
     @classmethod
-    def fixed(cls, *, max_attempts: int, delay: Duration) -> RetryPolicy:
+    def fixed(cls, *, max_attempts: float, delay: Duration) -> RetryPolicy:
         """Return a policy with the same wait after every failed attempt.
 
         Args:
-            max_attempts: the number of attempts in all, including the first. It is at least 1.
+            max_attempts: the number of attempts in all, including the first. It is an int of at least 1, or
+                ``math.inf`` to retry without end.
             delay: the wait, which must not be negative.
         """
         return cls(kind="fixed", max_attempts=max_attempts, initial_delay=delay)
@@ -88,7 +106,7 @@ class RetryPolicy:
     def exponential(
         cls,
         *,
-        max_attempts: int,
+        max_attempts: float,
         initial_delay: Duration,
         max_delay: Duration | None = None,
         jitter: bool = False,
@@ -97,7 +115,8 @@ class RetryPolicy:
         """Return a policy whose wait doubles after every failed attempt.
 
         Args:
-            max_attempts: the number of attempts in all, including the first. It is at least 1.
+            max_attempts: the number of attempts in all, including the first. It is an int of at least 1, or
+                ``math.inf`` to retry without end.
             initial_delay: the wait after the first attempt, which must not be negative.
             max_delay: the longest wait. By default it is 365 days.
             jitter: whether to randomize the waits, so that tasks that failed together are not retried together.

@@ -35,7 +35,7 @@ class RegisterOptions(TypedDict, total=False):
     """The options of `DurableQueue.register`."""
 
     type: str | None
-    retries: int | None
+    retries: float | None
     retry_policy: durable_queue.RetryPolicy | None
     retry_if: Callable[[BaseException], bool] | None
     retry_delay: Callable[[BaseException], Duration | None] | None

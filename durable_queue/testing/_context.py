@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections.abc import Mapping
 from contextvars import Token
@@ -34,7 +35,7 @@ class Facts(TypedDict, total=False):
     task_type: str
     group: str | None
     attempt: int
-    max_attempts: int
+    max_attempts: float
     idempotency_key: str | None
     deduplication_key: str | None
     metadata: Mapping[str, str]
@@ -177,7 +178,8 @@ def _check(facts: Mapping[str, Any]) -> None:
         if facts.get(name) is not None:
             check_name(facts[name], name)
     check_count(attempt := facts.get("attempt", 1), "attempt", at_least=1)
-    check_count(facts.get("max_attempts", attempt), "max_attempts", at_least=attempt)
+    if facts.get("max_attempts") != math.inf:
+        check_count(facts.get("max_attempts", attempt), "max_attempts", at_least=attempt)
     check_kind(facts.get("cancellation_requested"), bool, "cancellation_requested", "a bool")
     check_kind(facts.get("steps"), Mapping, "steps", "a dict of results by name")
     check_kind(facts.get("dependency_results"), Mapping, "dependency_results", "a dict of results by id")

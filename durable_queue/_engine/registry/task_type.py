@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import json
 import logging
+import math
 from collections.abc import Callable, Collection, Mapping
 from datetime import timedelta
 from functools import partial
@@ -92,7 +93,7 @@ class TaskType:
     all_types: Mapping[str, TaskType]
     handler: Callable[..., Any] | None
     signature: inspect.Signature | None = None
-    retries: int | None = None
+    retries: float | None = None
     retry_policy: RetryPolicy | None = None
     retry_if: Callable[[BaseException], bool] | None = None
     retry_delay: Callable[[BaseException], Duration | None] | None = None
@@ -386,8 +387,9 @@ def returns_of_maker(types: Mapping[str, TaskType], reader: Notices, name: str) 
     return types[name].returns
 
 
-def _policy_of(retries: int) -> RetryPolicy:
-    check_count(retries, "retries", at_least=0)
+def _policy_of(retries: float) -> RetryPolicy:
+    if retries != math.inf:
+        check_count(retries, "retries", at_least=0)
     if not retries:
         return RetryPolicy.none()
     return RetryPolicy.exponential(
