@@ -38,9 +38,11 @@ from durable_queue.storage import (
     StoredMarker,
     StoredStep,
     Survey,
+    TaskFilter,
     Update,
     check_limit,
     fold_entries,
+    indexed_key,
 )
 from durable_queue.storage._ordering import (
     can_expire,
@@ -115,6 +117,7 @@ class MemoryQueueStorage(QueueStorage):
         | Capability.METADATA
         | Capability.ENCRYPTION
         | Capability.CACHE
+        | Capability.IN_ORDER
     )
 
     def __init__(self) -> None:
@@ -130,6 +133,7 @@ class MemoryQueueStorage(QueueStorage):
         self._by_expiry = SortedList()  # rows: (expires_at, id)
         self._by_key = _Lookup()  # active tasks only
         self._by_group = _Lookup()  # by (group, status)
+        self._sorted_members: dict[tuple[str, TaskStatus], SortedList] = {}  # see `_members`
         self._by_dependency = _Lookup()
         self._held: dict[str, None] = {}  # an ordered set
         self._obstacles: dict[str, int] = {}  # see `_is_obstructed`
@@ -345,6 +349,34 @@ class MemoryQueueStorage(QueueStorage):
         statuses = TaskStatus if status is None else (status,)
         members = (task for one in statuses for task in self._named(self._by_group, (group, one)))
         return sorted(members, key=order_key)
+
+    async def get_matching(
+        self,
+        wanted: TaskFilter,
+        *,
+        newest_first: bool = False,
+        limit: int | None = None,
+        after: StoredTask | None = None,
+    ) -> list[StoredTask]:
+        """Return the records that match a filter. It reads no more of a group than it needs."""
+        if (group := wanted.group) is None:
+            return await super().get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
+        check_limit(limit)
+        start = None if after is None else order_key(after)
+        low, high = (None, start) if newest_first else (start, None)
+        parts = [
+            self._members(group, status).irange(low, high, inclusive=(False, False), reverse=newest_first)
+            for status in wanted.statuses
+            if (group, status) in self._by_group.rows
+        ]
+        tasks = (self._tasks[_row_id(row)] for row in merge(*parts, reverse=newest_first))
+        return list(islice(filter(wanted.matches, tasks), limit))
+
+    def _members(self, group: str, status: TaskStatus) -> SortedList:
+        """Return the `order_key` of each member with a status. The index is made on demand, since few groups need it."""
+        if (name := (group, status)) not in self._sorted_members:
+            self._sorted_members[name] = SortedList(map(order_key, self._named(self._by_group, name)))
+        return self._sorted_members[name]
 
     async def get_groups(self, limit: int, after: str | None = None) -> list[str]:
         """Return the first names of groups after this one."""
@@ -563,10 +595,14 @@ class MemoryQueueStorage(QueueStorage):
                 edit_lookup(self._by_dependency, dependency, task.id)
         if task.group is not None:
             edit_lookup(self._by_group, (task.group, task.status), task.id)
+            if self._sorted_members and (rows := self._sorted_members.get((task.group, task.status))):
+                edit(rows, order_key(task))
+                if not rows:
+                    del self._sorted_members[task.group, task.status]
         if task.status not in ACTIVE_STATUSES:
             return
-        if task.deduplication_key is not None:
-            edit_lookup(self._by_key, task.deduplication_key, task.id)
+        if task.deduplication_key is not None or task.reached_front:
+            edit_lookup(self._by_key, indexed_key(task), task.id)
         if task.expires_at is not None and can_expire(task):
             edit(self._by_expiry, (task.expires_at, task.id))
         if task.held:

@@ -42,6 +42,8 @@ _MICROSECOND = timedelta(microseconds=1)
 _NO_RETRY = RetryPolicy.none()
 _encode_fields = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _FAILURE_KINDS: dict[str | None, FailureKind] = {kind: kind for kind in get_args(FailureKind)}
+_IN_ORDER = "InOrder"
+"""Ends the policy in the JSON of a task with `in_order`. A release that would ignore the order cannot read that."""
 
 
 class TaskStatus(Enum):
@@ -585,6 +587,8 @@ class StoredTask:
         for field, value in zip(_OPTIONAL, _optional_values(self), strict=True):
             if value is not field.default and value != field.default:
                 data[field.key] = value if field.write is None else field.write(value)
+        if self.in_order:
+            data["onDependencyFailure"] = self.on_dependency_failure.value + _IN_ORDER
         return data
 
     @classmethod
@@ -620,6 +624,8 @@ def _read(cls: type[StoredTask], data: object, texts: dict[str, JsonText | None]
 def _build(
     cls: type[StoredTask], record: dict[str, Any], texts: dict[str, JsonText | None] | None
 ) -> StoredTask:
+    if record.get("inOrder") and isinstance(policy := record.get("onDependencyFailure"), str):
+        record = record | {"onDependencyFailure": policy.removesuffix(_IN_ORDER)}
     reader = Reader(record)
     created_at = reader.instant("createdAt")
     fields: dict[str, Any] = {
@@ -773,6 +779,8 @@ _OPTIONAL = (
     _Field("held_spawns", "heldSpawns", frozenset(), _read_ids, sorted),
     _Field("runs_once", "runsOnce", False, Reader.boolean),
     _Field("is_replacing", "isReplacing", False, Reader.boolean),
+    _Field("in_order", "inOrder", False, Reader.boolean),
+    _Field("reached_front", "reachedFront", False, Reader.boolean),
 )
 _optional_values = attrgetter(*(field.name for field in _OPTIONAL))
 

@@ -61,6 +61,7 @@ _CAPABILITIES = (
     | Capability.METADATA
     | Capability.ENCRYPTION
     | Capability.CACHE
+    | Capability.IN_ORDER
 )
 
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from durable_queue.errors import CorruptRecordError
 from durable_queue.postgres._wire import Row
-from durable_queue.storage import KeysInUse, can_be_claimed, can_expire, ready_since
+from durable_queue.storage import KeysInUse, can_be_claimed, can_expire, indexed_key, ready_since
 from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, format_instant
 
 ROWS_PER_TURN: Final = 128
@@ -44,7 +44,7 @@ def task_row(task: StoredTask, edges: dict[str, Any] | None) -> dict[str, Any]:
         "sequence": task.sequence,
         "name": task.name,
         "group_name": task.group,
-        "deduplication_key": task.deduplication_key,
+        "deduplication_key": indexed_key(task),
         "idempotency_key": task.idempotency_key,
         "limit_key": task.limit_key,
         "is_active": is_active,

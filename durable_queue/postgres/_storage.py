@@ -94,6 +94,7 @@ class PostgresQueueStorage(QueueStorage):
         | Capability.METADATA
         | Capability.ENCRYPTION
         | Capability.CACHE
+        | Capability.IN_ORDER
     )
 
     def __init__(

@@ -35,7 +35,7 @@ from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline
 from durable_queue.storage._interface import PAGE_SIZE, QueueStorage, check_limit, pages
 from durable_queue.storage._keys import KeysInUse
-from durable_queue.storage._ordering import can_be_claimed, can_expire, ready_since
+from durable_queue.storage._ordering import can_be_claimed, can_expire, indexed_key, ready_since
 from durable_queue.storage._under_way import CallsUnderWay
 from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredMarker, StoredStep, TaskFilter
 from durable_queue.tasks import Children
@@ -74,6 +74,7 @@ __all__ = [
     "check_limit",
     "fold_changes",
     "fold_entries",
+    "indexed_key",
     "pages",
     "ready_since",
     "run_inline",

@@ -337,7 +337,7 @@ GET_WAITING_DEPENDENTS: Final = _records(
 )
 
 _MAY_BE_BLOCKED: Final = "task.on_dependency_failure % 6 <> 2"
-"""Unless its policy is `run` and it has no outputs to wait for; the number is 6 higher for an encrypted task."""
+"""Unless its policy is `run` and it has no outputs to wait for. Encryption and `in_order` add multiples of 6."""
 
 GET_BLOCKED_BY: Final = _records(
     f"""

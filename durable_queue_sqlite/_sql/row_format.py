@@ -20,6 +20,7 @@ from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import ScheduleRule
 from durable_queue.serialization import JsonText
+from durable_queue.storage import indexed_key
 from durable_queue.tasks import (
     CLAIMABLE_STATUSES,
     Children,
@@ -60,7 +61,8 @@ _POLICIES: Final = (
 )
 _NEEDS_OUTPUTS: Final = 3
 _ENCRYPTED: Final = 6
-"""What is added to the number of a policy; see the migrations."""
+_IN_ORDER: Final = 12
+"""What is added to the number of a policy. A release without that feature cannot read the row, and leaves it alone."""
 STATUS_CODES: Final = {status: code for code, status in enumerate(_STATUSES)}
 _NO_RETRY: Final = RetryPolicy.none()
 _encode_json: Final = json.JSONEncoder(separators=(",", ":")).encode
@@ -83,6 +85,8 @@ _RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
     "outlasts": ("outlasts", frozenset),
     "runsOnce": ("runs_once", bool),
     "isReplacing": ("is_replacing", bool),
+    "inOrder": ("in_order", bool),
+    "reachedFront": ("reached_front", bool),
 }
 _RARE_DETAILS: Final[dict[str, tuple[str, type]]] = {
     "heldWithOwner": ("held_with_owner", bool),
@@ -127,6 +131,8 @@ def _rare_relations(task: StoredTask) -> Row:
         task.outlasts,
         task.runs_once,
         task.is_replacing,
+        task.in_order,
+        task.reached_front,
     )
 
 
@@ -150,11 +156,12 @@ def fixed_columns(task: StoredTask) -> Row:
         -task.priority,
         _micros(task.created_at),
         task.sequence,
-        task.deduplication_key or NO_TEXT,
+        indexed_key(task) or NO_TEXT,
         task.group or NO_TEXT,
         _POLICIES.index(task.on_dependency_failure)
         + _NEEDS_OUTPUTS * needs_outputs(task)
-        + _ENCRYPTED * task.is_encrypted,
+        + _ENCRYPTED * task.is_encrypted
+        + _IN_ORDER * task.in_order,
         NO_TEXT if task.name is None else task.name,
         NO_TEXT if task.limit_key is None else task.limit_key,
         _relations_of(task),
@@ -332,7 +339,7 @@ def read(row: Row) -> StoredTask:
             fields["depends_on"] = _dependencies(depends_on)
         if on_dependency_failure:
             fields["on_dependency_failure"] = _choice(
-                _POLICIES * 4, on_dependency_failure, "on_dependency_failure"
+                _POLICIES * 8, on_dependency_failure, "on_dependency_failure"
             )
         if result is not None:
             fields["result"] = _body(result)
@@ -347,12 +354,12 @@ def read(row: Row) -> StoredTask:
             created_at=created,
             updated_at=created if updated_at == created_at else _instant(updated_at, "updated_at"),
             sequence=sequence,
-            deduplication_key=deduplication_key,
+            deduplication_key=None if fields.get("reached_front") else deduplication_key,
             priority=-rank,
             group=group,
             **fields,
         )
-        if on_dependency_failure >= _ENCRYPTED and not task.is_encrypted:
+        if on_dependency_failure % _IN_ORDER >= _ENCRYPTED and not task.is_encrypted:
             raise CorruptRecordError("was encrypted, and has been altered or replaced", field="payload")
     except CorruptRecordError as error:
         raise CorruptRecordError(error.reason, task_id=safe_text(task_id), field=error.field) from None
