@@ -9,6 +9,7 @@ from enum import Enum
 import attrs
 
 from durable_queue._compat.records import state_of, unpickle
+from durable_queue.retry import attempts_text
 from durable_queue.tasks import TaskFailure, TaskStatus
 
 __all__ = ["Explanation", "ExplanationReason", "GroupExplanation", "ReasonKind"]
@@ -77,6 +78,7 @@ class ExplanationReason:
         is_for_standby: for `QUEUE_IDLE` whether the queue is a standby, which has not taken over yet.
         is_overdue: for `RUNNING` whether the task's thread goes on although its timeout passed some seconds ago. For
             `SLOTS` whether such threads have all the slots.
+        closed_by: for `GATE` the id of an unfinished task that has closed the gate five times or more, or None.
     """
 
     kind: ReasonKind
@@ -94,6 +96,7 @@ class ExplanationReason:
     is_for_task: bool = False
     is_for_standby: bool = False
     is_overdue: bool = False
+    closed_by: str | None = None
 
     __getstate__ = state_of
     __setstate__ = unpickle
@@ -122,7 +125,7 @@ class Explanation:
         updated_at: when its record last changed; for a task that has ended, when it did. None if a consumer of an
             earlier release has answered: the fields below then have their defaults, whatever is stored.
         attempts: how many attempts have begun.
-        max_attempts: how many it may have.
+        max_attempts: how many it may have, as in `RetryPolicy`.
         expires_at: when it is cancelled unless it has started; None if it cannot expire, or no longer can.
         cancel_requested: whether it was asked to stop while it ran.
         skipped: whether it was completed without running, because its result was cached or its effect found done.
@@ -156,7 +159,7 @@ class Explanation:
     why_unanswered: str | None = None
     updated_at: datetime | None = None
     attempts: int = 0
-    max_attempts: int = 0
+    max_attempts: int = attrs.field(default=0, repr=attempts_text)
     expires_at: datetime | None = None
     cancel_requested: bool = False
     skipped: bool = False

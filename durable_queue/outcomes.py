@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 import attrs
 
+from durable_queue._compat.records import state_of, unpickle
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry
 from durable_queue.tasks import StoredTask, TaskFailure
@@ -46,6 +47,8 @@ class Failed:
         cancels: whether the handler raised TaskCancelledError.
         duration: how long the attempt took; None where it was not measured.
         interruption: if a signal may have caused the failure, the rule by which the task runs again.
+        is_refused: whether `retry_if` has refused a retry.
+        is_unmatched: whether the type has `defer_on`, and that has not matched the handler's error.
     """
 
     failure: TaskFailure
@@ -54,6 +57,11 @@ class Failed:
     cancels: bool = False
     duration: timedelta | None = None
     interruption: Interrupted | None = None
+    is_refused: bool = False
+    is_unmatched: bool = False
+
+    __getstate__ = state_of
+    __setstate__ = unpickle
 
 
 @attrs.frozen(kw_only=True)

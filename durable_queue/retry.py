@@ -21,6 +21,9 @@ _MAX_MICROS = MAX_WAIT // _MICROSECOND
 ENDLESS = 2**31 - 1
 """The `max_attempts` that stands for ``math.inf``. Earlier releases and adapters can read only an integer."""
 
+MANY_FAILURES = 5_000
+"""After how many failures endless retries are taken for a mistake, if no real time passes between them."""
+
 
 def of_attempts(max_attempts: int) -> str:
     """Return the end of a text such as ``attempt 2 of 5``. It is empty for a task that is retried without end."""

@@ -14,6 +14,7 @@ import attrs
 from durable_queue._util.storage_faults import with_cause
 from durable_queue._util.times import utc_time
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
+from durable_queue.retry import of_attempts
 from durable_queue.storage._ordering import can_expire
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus
 
@@ -109,6 +110,7 @@ def named_ids(explanation: Explanation) -> list[str]:
     paths = [reason.task_ids for reason in explanation.reasons if reason.task_ids]
     ends = [path[end] for path in paths for end in (0, -1)]
     ids = [explanation.task_id, *ends, explanation.fresh_retry, explanation.outdated_by]
+    ids += [reason.closed_by for one in (explanation, explanation.cause) if one for reason in one.reasons]
     return list(dict.fromkeys(filter(None, ids)))
 
 
@@ -298,7 +300,9 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
             return f"was postponed by its handler until {until}"
         case ReasonKind.RETRY:
             after = f", after {_error_phrase(task, task.failure, style)}" if task.failure else ""
-            return f"waits until {until} for attempt {task.attempts + 1} of {task.max_attempts}{after}"
+            return (
+                f"waits until {until} for attempt {task.attempts + 1}{of_attempts(task.max_attempts)}{after}"
+            )
         case ReasonKind.EXPIRED:
             return f"has not started by {until} and is about to be cancelled"
         case ReasonKind.NO_HANDLER:
@@ -320,17 +324,20 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
             return f"waits for the rate limit {reason.name!r}, until {until} at the earliest"
         case ReasonKind.GATE if reason.outage:
             return f"cannot start, because {reason.outage}"
+        case ReasonKind.GATE if reason.closed_by:
+            closer = "it" if reason.closed_by == task.task_id else _name(reason.closed_by, None, style)
+            return f"waits for the gate {reason.name!r}, which {closer} keeps closing through defer_on"
         case ReasonKind.GATE:
             return f"waits for the gate {reason.name!r} to open"
         case ReasonKind.SLOTS:
             return f"waits for a slot{_position_phrase(reason)}"
         case ReasonKind.RUNNING if _has_unstored_outcome(task):
-            return f"has ended attempt {task.attempts} of {task.max_attempts}"
+            return f"has ended attempt {task.attempts}{of_attempts(task.max_attempts)}"
         case ReasonKind.RUNNING:
             began = f", which began at {since}" if since else ""
             asked = ", and has been asked to stop" if task.cancel_requested else ""
             late = "; its timeout has passed, but its thread goes on" if reason.is_overdue else ""
-            return f"is running attempt {task.attempts} of {task.max_attempts}{began}{asked}{late}"
+            return f"is running attempt {task.attempts}{of_attempts(task.max_attempts)}{began}{asked}{late}"
         case ReasonKind.HANDED_OFF if reason.outage:
             return f"was handed off at {since}, but {reason.outage}"
         case ReasonKind.HANDED_OFF:
@@ -389,7 +396,7 @@ def _terminal_phrase(task: Explanation, style: Style) -> str:
     if reason and reason.task_ids:
         return f"{ended} because of {_root_cause_phrase(reason.task_ids[-1], task.cause, style)}"
     if task.status is TaskStatus.FAILED and task.failure is not None:
-        return f"{ended} with {_error_phrase(task, task.failure, style)} of {task.max_attempts}"
+        return f"{ended} with {_error_phrase(task, task.failure, style)}{of_attempts(task.max_attempts)}"
     return f"{ended} {_WITH_OWNER}" if task.cancelled_with_owner else ended
 
 

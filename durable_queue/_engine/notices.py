@@ -14,6 +14,7 @@ from typing import Any, NamedTuple
 
 import durable_queue.serialization  # noqa: F401 - before its module, or two threads that import could deadlock
 from durable_queue._util import json_text
+from durable_queue.retry import ENDLESS
 from durable_queue.serialization._annotations import type_name
 
 logger = logging.getLogger("durable_queue")
@@ -200,10 +201,11 @@ def retry_delay_has_raised(error: type) -> Notice:
 
 def keeps_stored_retries(stored: int, declared: int) -> Notice:
     """For a task that was run again, and has had fewer attempts than its type would give a new one."""
+    retries = "endless retries" if declared == ENDLESS else declared - 1
     return Notice(
         "stored retries",
         f"a task of {{}} has failed for good, because it keeps the retries that were stored with it ({stored - 1}), "
-        f"although {declared - 1} are declared now; to give it more, call retry(task_id, retry_policy=...)",
+        f"although {retries} are declared now; to give it more, call retry(task_id, retry_policy=...)",
     )
 
 
@@ -328,7 +330,7 @@ NOT_INTERRUPTED = Notice(
 RETRY_IF_IS_A_CLASS = Notice(
     "retry_if",
     "retry_if of {} is an exception class, so every error is retried; "
-    "pass a function, such as lambda error: isinstance(error, ConnectionError)",
+    "pass a function, such as lambda error: isinstance(error, OSError)",
 )
 
 SPAWNS_ITSELF = Notice(

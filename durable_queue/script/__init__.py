@@ -82,7 +82,8 @@ def run(
     Raises:
         TaskFailedError: a call has failed, or a task that it has spawned. All other work is done first.
         QueueStateError: the storage has an unfinished run of another call, or the tasks of an application. Or the run
-            waits for something that cannot happen, or needs outputs that were deleted.
+            waits for something that cannot happen, or needs outputs that were deleted. Or, under a fake clock, a task
+            with endless retries has failed 5,000 times.
         StorageError: the storage was deleted during the run.
         QueueInUseError: another process is using the storage.
         KeyboardInterrupt: Ctrl+C was pressed. The running tasks end first.

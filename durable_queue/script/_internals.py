@@ -18,9 +18,10 @@ from durable_queue._engine.caching.cache import Comparison
 from durable_queue._util.templates import Results
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
-from durable_queue.errors import QueueClosedError, StorageError
+from durable_queue.errors import QueueClosedError, QueueStateError, StorageError
 from durable_queue.health import DrainResult
 from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.retry import MANY_FAILURES
 from durable_queue.tasks import StoredTask, TaskStatus
 
 T = TypeVar("T")
@@ -132,7 +133,7 @@ class Internals:
         """Drain the queue; raise TimeoutError sooner if an attempt asks whether the caller has seen Ctrl+C.
 
         With a fake clock `within` and `timeout` are ignored. The wait then ends with TimeoutError while the storage
-        fails.
+        fails, and with QueueStateError if a task with endless retries keeps failing.
         """
         queue, is_fake = self._queue.asynchronous, isinstance(self.clock, FakeQueueClock)
 
@@ -143,16 +144,27 @@ class Internals:
             asked = asyncio.Task(self._is_asked.wait())
             try:
                 while not await self._ends_soon(draining, asked):
+                    self._check_can_end()
                     if is_fake and self.is_storage_failing:
                         raise TimeoutError
                 if not draining.done():
                     raise TimeoutError
-                return await draining
+                left = await draining
+                self._check_can_end()
+                return left
             finally:
                 draining.cancel()
                 asked.cancel()
 
         return self._queue.call_as_library(drain)
+
+    def _check_can_end(self) -> None:
+        task = self._engine.log.keeps_failing
+        if task and task.last_failure and isinstance(self.clock, FakeQueueClock):
+            raise QueueStateError(
+                f"task {task.id!r} of type {task.type!r} has failed {MANY_FAILURES:,} times under a fake clock, last "
+                f"with {task.last_failure.error_type}, and is retried without end; let it succeed in this test"
+            )
 
     async def _ask_caller(self) -> None:
         """Wake the caller's thread, and wait for its next visit. A pending Ctrl+C raises there before that."""

@@ -117,7 +117,8 @@ class Trial:
         if self.writes > MAX_WRITES:
             raise QueueStateError(
                 f"the work on task {self.record.type!r} has not ended after {MAX_WRITES:,} writes; if a task postpones "
-                "itself or adds tasks for ever, give it an end in this test, and otherwise test a smaller workflow"
+                "itself, retries or adds tasks for ever, give it an end in this test, and otherwise test a smaller "
+                "workflow"
             )
         return has_crashed.is_set()
 

@@ -14,6 +14,7 @@ from durable_queue._core.sentences import describe_statuses
 from durable_queue._operator import display
 from durable_queue._operator.explained import describe_family
 from durable_queue._util.storage_faults import describe_failed_write
+from durable_queue.retry import attempts_text
 from durable_queue.tasks import TaskStatus
 from durable_queue.web import _layout
 from durable_queue.web._address import origin_of, url
@@ -36,6 +37,7 @@ def environment() -> jinja2.Environment:
     )
     templates.globals.update(
         url=url,
+        attempts_text=attempts_text,
         origin_of=origin_of,
         PERIODS=PERIODS,
         RUN_NOW=RUN_NOW,

@@ -41,6 +41,7 @@ from durable_queue._operator.display import (
 )
 from durable_queue._operator.needs import defaults_of
 from durable_queue._operator.states import STATUSES, cause_id, state_of
+from durable_queue.retry import attempts_text, of_attempts
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import format_instant
 
@@ -82,7 +83,7 @@ async def list_tasks(store: Store, options: Namespace, out: Output) -> int:
             (
                 StateCell(state_of(task)),
                 name,
-                f"{task.attempts}/{_max_attempts(task)}",
+                f"{task.attempts}/{attempts_text(_max_attempts(task))}",
                 describe_time(task.updated_at),
                 note,
             )
@@ -149,7 +150,7 @@ async def show(store: Store, options: Namespace, out: Output) -> int:
 
     since = f" {'at' if task.status.is_terminal else 'since'} {describe_time(task.updated_at)}"
     if task.attempts:
-        since += f", attempt {task.attempts} of {_max_attempts(task)}"
+        since += f", attempt {task.attempts}{of_attempts(_max_attempts(task))}"
     has_own_failure = task.status is TaskStatus.FAILED and not cause_id(task)
     note = out.note(task, related, has_consumer=await store.queue.consumer() is not None, family=family)
     group = f", group {task.group}" if task.group and not is_job(task) else ""

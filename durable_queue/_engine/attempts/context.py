@@ -53,7 +53,7 @@ class TaskContext:
         task_type: the name under which the task is stored.
         group: the task's group, or None.
         attempt: the number of this attempt, counted from 1.
-        max_attempts: how many attempts the task may have in all.
+        max_attempts: how many attempts the task may have in all. With endless retries it is a very large int.
         idempotency_key: a string that is the same in every attempt. Pass it to services that recognise a repeated
             request. It is the task's id, unless the task was enqueued with this option or `run` has passed a key on.
         deduplication_key: the task's deduplication key, or None.

@@ -43,10 +43,12 @@ def handler_outcome(
     if gates := task_type.gates_for(original):
         for gate in gates:
             # Close it now, so that no task that requires it starts before this outcome is written.
-            limiter.close_gate(gate)
+            limiter.close_gate(gate, task)
         outcome = GateClosed(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
     else:
         outcome = failed_outcome(task, task_type, original, at=at, duration=duration)
+        if task_type.defer_on:
+            outcome = attrs.evolve(outcome, is_unmatched=True)
     if isinstance(error, RaisedElsewhere):
         failure = attrs.evolve(outcome.failure, stack_trace=storable(error.trace, STACK_TRACE_LIMIT))
         return attrs.evolve(outcome, failure=failure)
@@ -84,7 +86,7 @@ def failed_outcome(
         ),
         None,
     )
-    delay = None
+    delay, is_refused = None, False
     may_retry = may_retry and not cancels
     if may_retry and task.retry_policy.max_attempts == 1 and task_type and task_type.lacks_retries:
         task_type.notices.warn(NO_RETRIES)
@@ -95,11 +97,14 @@ def failed_outcome(
     if may_retry and task_type is not None:
         may_retry = task_type.may_retry(error)
         delay = task_type.delay_for(error) if may_retry else None
+        # The Django backend refuses to retry a bad result, through a `retry_if` that the user has not written.
+        is_refused = not may_retry and "is_about_result" not in vars(error)
     return Failed(
         failure=failure_of(error, at=at, attempt=task.attempts, leaf=leaf, kind=kind),
         may_retry=may_retry,
         delay=delay,
         cancels=cancels,
+        is_refused=is_refused,
         duration=duration,
     )
 

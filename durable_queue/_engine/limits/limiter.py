@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
+from durable_queue._engine.limits.gate_closings import GateClosings
 from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microseconds
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import NO_LIMIT, TaskType
@@ -244,6 +245,7 @@ class Limiter:
         keyed_types: the names of the types whose limits count for each key.
         hand_offs: by id, the records of the open hand-offs.
         rates: the rate limits.
+        closings: which tasks have closed the gates.
         is_limited: whether any limit, rate or gate has been set.
     """
 
@@ -254,6 +256,7 @@ class Limiter:
         self.hand_offs: dict[str, StoredTask] = {}
         self._hand_offs_by_id: Counter[str] = Counter()
         self.keyed_types: set[str] = set()
+        self.closings = GateClosings(registry)
         self._clock = clock
         self._registry = registry
         self._claim_again = claim_again
@@ -354,8 +357,10 @@ class Limiter:
         if self._is_watching:
             self._watches.append(gate.watch(self._clock, self._claim_again))
 
-    def close_gate(self, name: str) -> None:
-        """Close a gate after an error that `defer_on` maps to it."""
+    def close_gate(self, name: str, task: StoredTask) -> None:
+        """Close a gate after a task's error that `defer_on` maps to it."""
+        if self._gates[name].is_open:
+            self.closings.add(name, task)
         self._gates[name].close()
 
     def start(self) -> None:
@@ -368,6 +373,7 @@ class Limiter:
     def stop(self) -> None:
         """Stop watching the gates, and cancel the timer."""
         self._is_watching = False
+        self.closings.counts.clear()
         self.handed_off.clear()
         self.hand_offs.clear()
         self._hand_offs_by_id.clear()

@@ -90,6 +90,8 @@ class Claimer:
         )
         if limits is not None:
             parts.limiter.remember(limits)
+            if parts.limiter.closings.suspects:
+                await parts.limiter.closings.warn_if_others_wait(tx)
         # Sleep only if the search was conclusive. A claim or a cascade may have left ready tasks unread, and a wake-up
         # during the reads may have added one.
         wrote_only_outcomes = len(tx.journal) == len(batch.attempts)

@@ -8,6 +8,8 @@ from contextlib import contextmanager
 
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._engine.registry.registry import Registry
+from durable_queue.outcomes import Failed, Outcome
+from durable_queue.retry import ENDLESS, MANY_FAILURES, of_attempts
 from durable_queue.tasks import StoredTask, kind_of
 
 logger = logging.getLogger("durable_queue")
@@ -20,10 +22,14 @@ class TaskLog:
         registry: knows how an interruption counts for a task.
         is_confidential: whether the queue encrypts. The path in a PayloadError, which has keys of dicts, is left out.
         shows_tracebacks: whether each failed attempt is logged with its text and traceback.
+
+    Attributes:
+        keeps_failing: the latest task with endless retries that has had `MANY_FAILURES`, or None.
     """
 
     def __init__(self, registry: Registry, *, is_confidential: bool, shows_tracebacks: bool) -> None:
-        self._raised_elsewhere: dict[str, str | None] = {}
+        self.keeps_failing: StoredTask | None = None
+        self._raised_elsewhere: dict[str, tuple[str | None, Outcome]] = {}
         self._registry = registry
         self._is_confidential = is_confidential
         self._shows_tracebacks = shows_tracebacks
@@ -40,9 +46,9 @@ class TaskLog:
         self._logged_failures = set()
 
     @contextmanager
-    def expecting_failure(self, task_id: str, raised_at: str | None) -> Iterator[None]:
-        """Remember where a task has raised an error in another process, while its outcome is stored."""
-        self._raised_elsewhere[task_id] = raised_at
+    def expecting_failure(self, task_id: str, raised_at: str | None, outcome: Outcome) -> Iterator[None]:
+        """Remember where and how a task has failed in another process, while its outcome is stored."""
+        self._raised_elsewhere[task_id] = raised_at, outcome
         try:
             yield
         finally:
@@ -66,26 +72,47 @@ class TaskLog:
                 extra={"task_id": task.id, "task_type": task.type},
             )
 
-    def task_failed(self, task: StoredTask, raised_at: str | None) -> None:
+    def retry_scheduled(self, task: StoredTask) -> None:
+        """Log a failed attempt, and warn of endless retries without a wait, with which no `drain` returns."""
+        self.attempt_failed(task)
+        if task.attempts >= MANY_FAILURES and task.retry_policy.max_attempts == ENDLESS:
+            self.keeps_failing = task
+            if task.attempts == MANY_FAILURES and task.next_attempt_at == task.updated_at:
+                logger.warning(
+                    "task %r of type %r keeps failing, and is retried at once without end; give its retries a delay",
+                    task.id,
+                    task.type,
+                    extra={"task_id": task.id, "task_type": task.type},
+                )
+
+    def task_failed(
+        self, task: StoredTask, raised_at: str | None = None, outcome: Outcome | None = None
+    ) -> None:
         """Log a task's final failure, without the error's text, which may contain the application's data.
 
         Args:
             task: its record.
             raised_at: the file and line of the error, if an attempt of this queue knows them.
+            outcome: the outcome of that attempt.
         """
         self.attempt_failed(task)
-        raised_at = raised_at or self._raised_elsewhere.get(task.id)
+        raised_at, outcome = self._raised_elsewhere.get(task.id, (raised_at, outcome))
         # The failure of a leaf ends every task above it. The lines about the leaf and the root say all.
         is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
         # A retried parent fails again without an attempt of its own.
-        attempt = f" (attempt {task.attempts} of {task.retry_policy.max_attempts})" if task.attempts else ""
+        attempt = (
+            f" (attempt {task.attempts}{of_attempts(task.retry_policy.max_attempts)})"
+            if task.attempts
+            else ""
+        )
         logger.log(
             logging.DEBUG if is_between or self._is_repetition(task) else logging.WARNING,
             "task %r of type %r failed%s: %s",
             task.id,
             task.type,
             attempt,
-            _failure_summary(task, raised_at, self._registry, is_confidential=self._is_confidential),
+            _failure_summary(task, raised_at, self._registry, is_confidential=self._is_confidential)
+            + _remarks_on_options(outcome),
             extra={"task_id": task.id, "task_type": task.type},
         )
 
@@ -132,6 +159,14 @@ def log_not_interrupted(task: StoredTask) -> None:
         task.type,
         extra={"task_id": task.id, "task_type": task.type},
     )
+
+
+def _remarks_on_options(outcome: Outcome | None) -> str:
+    """Name the options that have let a task fail. They may expect another class of error than the task raises."""
+    if not isinstance(outcome, Failed):
+        return ""
+    unmatched = "; defer_on has not matched this error" if outcome.is_unmatched else ""
+    return unmatched + ("; retry_if has refused a retry" if outcome.is_refused else "")
 
 
 def _failure_summary(

@@ -170,6 +170,8 @@ class Worker:
                 parts.timers.note_may_be_ready()
             if parts.keyed.types:
                 parts.keyed.observe(tx)
+            if parts.limiter.closings.counts:
+                parts.limiter.closings.observe(tx)
 
     def _record_ends(self, tx: Transaction) -> None:
         """Count the hand-offs that have ended, and log the tasks that have failed or were parked."""
@@ -181,10 +183,12 @@ class Worker:
                 parts.outages.discard_unwatched(task_id)
                 parts.meter.record_hand_off(task, event)
             if event is TaskFailed:
-                attempt = parts.slots.attempts.get(task_id)
-                parts.log.task_failed(task, None if attempt is None else attempt.raised_at)
+                if (attempt := parts.slots.attempts.get(task_id)) is None:
+                    parts.log.task_failed(task)
+                else:
+                    parts.log.task_failed(task, attempt.raised_at, attempt.outcome)
             elif event is TaskRetryScheduled:
-                parts.log.attempt_failed(task)
+                parts.log.retry_scheduled(task)
             if task.held and task.hold_reason == "parked" and not self._is_running_here(task):
                 parts.log.parked(task)
 

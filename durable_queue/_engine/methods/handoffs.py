@@ -108,7 +108,10 @@ class HandOffs:
             except DecryptionError as error:
                 conclude(tx, await tx.require(task_id), Parked(reason=str(error)), at=tx.now)
 
-        with self._parts.log.expecting_failure(task_id, raised_at), suppress(HandOffError, TaskNotFoundError):
+        with (
+            self._parts.log.expecting_failure(task_id, raised_at, ending.outcome),
+            suppress(HandOffError, TaskNotFoundError),
+        ):
             await self._writer.submit(decide, needs_consumer=True)
 
     async def _report_early(

@@ -75,7 +75,7 @@ def _situation(parts: Parts) -> Situation:
 
     def obstacles(task: StoredTask) -> list[ExplanationReason]:
         found = limits.obstacles(parts.keyed.known(task))
-        return [_reason(obstacle, now, microseconds(parts.clock)) for obstacle in found]
+        return [_reason(obstacle, now, parts) for obstacle in found]
 
     def failure_if_parked(task: StoredTask) -> TaskFailure | None:
         reason = parts.registry.reason_to_park(task)
@@ -128,7 +128,9 @@ def _storage_reason(failures: int, fault: str, *, is_for_task: bool = False) -> 
     )
 
 
-def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationReason:
+def _reason(obstacle: Obstacle, now: datetime, parts: Parts) -> ExplanationReason:
+    monotonic = microseconds(parts.clock)
+    gate = obstacle.name if obstacle.kind == "gate" else None
     until = (
         None if obstacle.until == math.inf else later(now, timedelta(microseconds=obstacle.until - monotonic))
     )
@@ -138,4 +140,5 @@ def _reason(obstacle: Obstacle, now: datetime, monotonic: int) -> ExplanationRea
         count=obstacle.most,
         until=until,
         is_for_key=obstacle.is_for_key,
+        closed_by=gate and parts.limiter.closings.frequent_closer(gate),
     )
