@@ -20,11 +20,13 @@ from durable_queue._core.dependencies import (
     state_of,
 )
 from durable_queue._core.keys import Access, as_successor, find_holder, will_do_the_work
+from durable_queue._core.ordering import is_in_line, last_member, placed_after
 from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._util.templates import renamed
+from durable_queue.capabilities import Capability
 from durable_queue.errors import (
     CorruptRecordError,
     TaskAlreadyExistsError,
@@ -108,7 +110,7 @@ async def admit(
 
     Raises:
         DependencyCycleError: the drafts depend on each other in a cycle.
-        NotImplementedError: a draft tolerates a failure or has metadata, which the storage cannot keep.
+        NotImplementedError: a draft tolerates a failure, or has metadata or `in_order`, which the storage cannot keep.
         NeedsLockError: see `access`.
         TaskAlreadyExistsError: an id is taken.
         TaskNotFoundError: a dependency is neither a draft nor stored.
@@ -132,6 +134,8 @@ async def admit(
     idle = holders.set_aside(admission.id_of.values()) if keyed or holders.states else {}
     # Asked before anything is put, because a caller that needs the lock has to begin again.
     revives = bool(idle) and access.may_change()
+    if admission.ordered:
+        await admission.place_in_order()
     if admission.has_edges:
         await admission.put_graph(idle)
     else:
@@ -139,6 +143,8 @@ async def admit(
     if revives:
         await admission.revive_asked_for(idle, spawner)
         await admission.revive_inputs(idle)
+    if admission.ordered and _may_advance(tx, access):
+        await admission.advance_ordered()
     return admission.id_of
 
 
@@ -146,7 +152,14 @@ def _stands_alone(draft: Draft) -> bool:
     """Whether a draft has no key and no relation to another task, so that nothing has to be read for it."""
     record = draft.record
     has_key = draft.is_keyed or record.key is not None or record.deduplication_key is not None
-    return not (has_key or draft.is_input or record.depends_on)
+    return not (has_key or draft.is_input or record.depends_on or record.in_order)
+
+
+def _may_advance(tx: Transaction, access: Access) -> bool:
+    """Whether an enqueue brings its task to the front. Otherwise the consumer does, when it learns of the task."""
+    # Only a shared storage tells the consumer of the tasks that were stored before its start.
+    is_private = access is Access.MAY_LOCK and Capability.SHARED not in tx.storage.capabilities
+    return access is Access.CONSUMER or is_private
 
 
 def _numbered(tx: Transaction, draft: Draft, created_at: datetime, sequence: int) -> StoredTask:
@@ -178,6 +191,7 @@ class _Admission:
     Attributes:
         id_of: for the name of a draft, the id of its record or of the task that holds its key.
         has_edges: whether any record to store has a dependency.
+        ordered: the names of the records to store that have `in_order`.
     """
 
     def __init__(
@@ -185,6 +199,7 @@ class _Admission:
     ) -> None:
         self.id_of: dict[str, str] = {}
         self.has_edges = False
+        self.ordered: list[str] = []
         self._tx, self._holders, self._outputs = tx, holders, outputs
         self._drafts: list[Draft] = []
         self._inputs: dict[str, Draft] = {}
@@ -212,6 +227,8 @@ class _Admission:
             self.id_of[draft.name], self._records[draft.name] = record.id, record
             if record.depends_on:
                 self.has_edges = True
+            if record.in_order:
+                self.ordered.append(draft.name)
             if draft.outputs:
                 self._add_inputs(draft, record)
 
@@ -240,6 +257,21 @@ class _Admission:
             if task_id in taken:
                 raise TaskAlreadyExistsError(task_id)
             taken.add(task_id)
+
+    async def place_in_order(self) -> None:
+        """Give each record with `in_order` the last place of its group."""
+        placed: dict[str, StoredTask] = {}
+        for index, name in enumerate(self.ordered, 1):
+            record = self._records[name]
+            group = str(record.group)
+            last = placed.get(group) or await last_member(self._tx, group)
+            dependencies = {self.id_of.get(one, one) for one in record.depends_on}
+            self._records[name] = placed[group] = record = placed_after(record, last, dependencies)
+            if last is not None and record.behind:
+                self.has_edges = True
+                self._holders.states[last.id] = _ACTIVE
+            if index % CHECKPOINT_EVERY == 0:
+                await checkpoint()
 
     def put_independent(self) -> None:
         """Put records of which none has a dependency."""
@@ -279,12 +311,17 @@ class _Admission:
         waiting = [task for task in (await tx.get_many(takers)).values() if task.status is TaskStatus.WAITING]
         await settle(tx, await evaluate_waiting(tx, waiting))
 
+    async def advance_ordered(self) -> None:
+        """Evaluate the new tasks with `in_order`, since nothing may be left that they wait for."""
+        tasks = await self._tx.get_many([self.id_of[name] for name in self.ordered])
+        await settle(self._tx, await evaluate_waiting(self._tx, filter(is_in_line, tasks.values())))
+
 
 class _Holders:
     """Who holds the keys of the drafts of one call, of either kind.
 
     Attributes:
-        states: those of the stored tasks that hold deduplication keys.
+        states: those of the tasks that hold deduplication keys, or that a new task with `in_order` is put behind.
         mistyped: the names of the drafts whose key is held by a task of another type.
     """
 

@@ -269,7 +269,8 @@ def _before(place: ReadyKey | None, tasks: list[StoredTask]) -> list[StoredTask]
 
 def _starts_plainly(task: StoredTask) -> bool:
     """Whether no rule of `claim_next` but the limits can keep a ready task from starting."""
-    return task.expires_at is None and task.deduplication_key is None and not may_have_to_wait(task)
+    has_key = task.deduplication_key is not None or task.in_order
+    return task.expires_at is None and not has_key and not may_have_to_wait(task)
 
 
 def claim(tx: Transaction, task: StoredTask) -> StoredTask:

@@ -13,13 +13,14 @@ from typing import NamedTuple
 from durable_queue._core import transitions
 from durable_queue._core.batches import Batches
 from durable_queue._core.failures import dependency_failure, is_dependency_failure, reason_of
+from durable_queue._core.ordering import advance
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import needs, reach, stopping_below, waits_for_turn, walk
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
 from durable_queue.letters import DeadReason
-from durable_queue.storage._ordering import is_expired, order_key
+from durable_queue.storage._ordering import indexed_key, is_expired, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus
 
 EDGES_PER_SLICE = 1000
@@ -167,11 +168,11 @@ def end_blocked(tx: Transaction, task: StoredTask, verdict: Blocked) -> StoredTa
 
 
 async def outlast(tx: Transaction, task: StoredTask) -> bool:
-    """Keep a task with a deduplication key waiting while its tree is active, and return whether it does (S23.4).
+    """Keep a task with an `indexed_key` waiting while its tree is active, and return whether it does (S23.4).
 
     Otherwise a failure would free the key, and the next holder would work beside the rest of this tree.
     """
-    if task.deduplication_key is None or not tx.storage.keeps_children:
+    if indexed_key(task) is None or not tx.storage.keeps_children:
         return False
     if active := [one.id async for one in walk(tx, [task]) if not one.status.is_terminal]:
         tx.put(changed(transitions.behind(task, active), outlasts=frozenset(active)))
@@ -274,6 +275,8 @@ async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> li
                 ended.append(end_blocked(tx, task, verdict))
             elif task.children is not None:
                 ended += await complete_parent(tx, task)
+            elif task.in_order and not task.reached_front:
+                await advance(tx, task)
             else:
                 tx.put(transitions.unblock(task, tx.now))
         await checkpoint()
@@ -281,7 +284,10 @@ async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> li
 
 
 def _may_leave_work(task: StoredTask, states: Mapping[str, DependencyState]) -> bool:
-    """Whether a task has a deduplication key, and a part of its tree may go on although a failure has decided it."""
+    """Whether a task holds a key, and a part of its tree may go on although a failure has decided it."""
+    if task.reached_front:
+        # A default may have hidden a failure further down, so the states do not tell.
+        return True
     return task.deduplication_key is not None and any(state.did_not_complete for state in states.values())
 
 
@@ -371,8 +377,8 @@ async def _cancel_each(tx: Transaction, tasks: Sequence[StoredTask], with_owner:
 async def _note_stopping(tx: Transaction, cancelled: Sequence[StoredTask]) -> None:
     """Make the next work of the keys that these tasks have given up wait for the handlers that still run (S2.15)."""
     for task in cancelled:
-        if task.deduplication_key is not None and (ids := await stopping_below(tx, task)):
-            tx.stopping += [(task.deduplication_key, id_) for id_ in ids]
+        if (key := indexed_key(task)) is not None and (ids := await stopping_below(tx, task)):
+            tx.stopping += [(key, id_) for id_ in ids]
             # The children of a retried parent have waited for this task, and the consumer does not find them by a key.
             for child in await tx.dependents_of([task.id], without=()):
                 is_child_behind = child.is_owned and child.parent_id and task.id in child.behind

@@ -9,6 +9,7 @@ from durable_queue._core.dependencies import (
     evaluate_waiting,
     settle,
 )
+from durable_queue._core.ordering import kept_for_order
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._core.transaction import Transaction
 from durable_queue._util.checks import check_kind
@@ -56,6 +57,11 @@ async def delete(tx: Transaction, task_id: str) -> None:
         raise TaskStateError(
             f"task {task_id!r} cannot be deleted: it has a key, and task {member!r} of its group is still active"
         )
+    if letter := (await kept_for_order(tx, [task])).get(task_id):
+        raise TaskStateError(
+            f"task {task_id!r} cannot be deleted: it has in_order, and shows that the earlier task {letter!r} must not "
+            "be retried; delete that task first"
+        )
     tx.remove(task_id)
 
 
@@ -80,13 +86,14 @@ async def kept_for_groups(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[
 
 
 def purgeable(statuses: Collection[TaskStatus | str]) -> list[TaskStatus]:
-    """Return the statuses of a purge; ValueError unless they are terminal."""
+    """Return the statuses of a purge in the order of their deletion; ValueError unless they are terminal."""
     check_kind(statuses, Collection, "statuses", "a set of TaskStatus")
     statuses = [statuses] if isinstance(statuses, str) else statuses
     for status in statuses:
         if not isinstance(status, TaskStatus | str) or status not in TERMINAL_STATUSES:
             raise ValueError("statuses must be terminal ones: completed, failed, cancelled")
-    return [TaskStatus(status) for status in statuses]
+    # Completed tasks come last, because a dead letter with `in_order` keeps one of them.
+    return sorted(dict.fromkeys(map(TaskStatus, statuses)), key=lambda status: status is TaskStatus.COMPLETED)
 
 
 def size_beside(dependents: Iterable[StoredTask]) -> int:
@@ -123,7 +130,7 @@ async def purge_batch(
         and not task.held_spawns
         and (not_after is None or task.updated_at <= not_after)
     ]
-    kept = await kept_for_groups(tx, tasks)
+    kept = await kept_for_groups(tx, tasks) | await kept_for_order(tx, tasks)
     old = [task.id for task in tasks if task.id not in kept]
     dependents = await tx.dependents_of(old, without=set(old)) if old else []
     if not size and (size := size_beside(dependents)) > PURGE_BATCH:

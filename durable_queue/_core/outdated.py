@@ -1,8 +1,8 @@
 """Finds the ended tasks whose retry would put old data over new (S6.16).
 
 A task that `replace=True` has stored is outdated by a later replacing call of its key that has another function or
-other arguments. A cancelled call outdates nothing, unless the same retry reopens it. The tree of an outdated task is
-outdated too.
+other arguments. A cancelled call outdates nothing, unless the same retry reopens it. A task with `in_order` is
+outdated by a later one that has passed it (see `ordering`). The tree of an outdated task is outdated too.
 
 No storage has an index of the keys of ended tasks. A search therefore reads all later tasks, and remembers its result
 for the rest of the retry.
@@ -16,6 +16,7 @@ from collections.abc import Callable, Collection, Iterator
 from typing import Any, NamedTuple
 
 from durable_queue._core.operations import REOPENABLE, size_beside
+from durable_queue._core.ordering import passed_among
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._core.trees import parents_above, walk
 from durable_queue._util.json_text import Unordered
@@ -59,7 +60,7 @@ class OutdatedSearch:
         self._has_read_all = False
 
     async def among(self, tasks: Collection[StoredTask]) -> dict[str, str]:
-        """Return, by the id of each outdated one of these tasks, the id of the newest call of its key."""
+        """Return, by the id of each outdated one of these tasks, the id of the newer call."""
         ended = [task for task in tasks if task.status in REOPENABLE]
         new = [task for task in ended if task.id not in self._seen]
         parents = await parents_above(self._tx, new, without=self._seen)
@@ -67,7 +68,9 @@ class OutdatedSearch:
         self.cost += len(parents) + size_beside(parents)
         if calls := [task for task in (*new, *parents) if task.is_replacing and task.status.is_terminal]:
             await self._compare_from(min(calls, key=order_key))
-        for call in calls:
+        ordered = [task for task in (*new, *parents) if task.in_order and task.status.is_terminal]
+        self._newer |= {id_: later.id for id_, later in (await passed_among(self._tx, ordered)).items()}
+        for call in (*calls, *ordered):
             if call.id in self._newer:
                 await self._add_tree(call)
         return {task.id: self._newer[task.id] for task in ended if task.id in self._newer}

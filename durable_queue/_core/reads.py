@@ -21,16 +21,16 @@ class Reads:
     def __init__(self) -> None:
         self.dependents: list[KnownDependents] = []
         self._holders: dict[str, set[str]] = {}
-        self._reopened: set[str] = set()
+        self._new_holders: set[str] = set()
         self._statuses: dict[str, frozenset[TaskStatus | None]] = {}
 
     def expect_holders(self, key: str, ids: set[str]) -> None:
         """Note the only stored tasks that may be active with a key."""
         self._holders[key] = ids & self._holders.get(key, ids)
 
-    def note_reopened(self, task_id: str) -> None:
-        """Note an ended task to which the write gives its key back."""
-        self._reopened.add(task_id)
+    def note_new_holder(self, task_id: str) -> None:
+        """Note a stored task that gets a key from the write, by a retry or by reaching the front of its group."""
+        self._new_holders.add(task_id)
 
     def expect_status(self, task_id: str, allowed: frozenset[TaskStatus | None]) -> None:
         """Note the statuses that an id may have; None stands for not stored."""
@@ -44,10 +44,10 @@ class Reads:
         ids_by_key: Mapping[str, Collection[str]],
     ) -> Preconditions | None:
         """Return the reads that matter to a write of these records, or None."""
-        # A write may be applied twice (C9.5), so the tasks that it inserts or reopens may hold the key. Every lookup
+        # A write may be applied twice (C9.5), so the tasks that get the key from it may hold that key. Every lookup
         # must have seen any other holder, even one that the write changes, because another queue may have added it.
         holders = {
-            key: seen.union(id_ for id_ in ids_by_key[key] if id_ in new_ids or id_ in self._reopened)
+            key: seen.union(id_ for id_ in ids_by_key[key] if id_ in new_ids or id_ in self._new_holders)
             for key, seen in self._holders.items()
             if key in ids_by_key
         }

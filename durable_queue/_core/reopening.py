@@ -22,8 +22,11 @@ from durable_queue._core.dependencies import (
 from durable_queue._core.failures import is_confirmed, is_dependency_failure
 from durable_queue._core.keys import find_holder, succeed
 from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.ordering import unlinked
+from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.overlap import keep_trees_apart
+from durable_queue._core.rejoining import rejoin_order
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import is_stopping, stopping_below, waits_for_turn, walk
@@ -43,10 +46,19 @@ async def retry(
     dependents: bool,
     causes: bool = False,
     fresh: bool = False,
+    plain_parents: Container[str] = (),
 ) -> str:
     """Do what `reopen` does, but let the task start at once if a caller had cancelled it (S6.7)."""
     task = await tx.require(task_id)
-    await reopen(tx, task_id, retry_policy=retry_policy, dependents=dependents, causes=causes, fresh=fresh)
+    await reopen(
+        tx,
+        task_id,
+        retry_policy=retry_policy,
+        dependents=dependents,
+        causes=causes,
+        fresh=fresh,
+        plain_parents=plain_parents,
+    )
     if loses_time_at_retry(task):
         task = tx.put(changed(await tx.require(task_id), next_attempt_at=None))
         # Its inputs have got that time from it.
@@ -77,17 +89,19 @@ async def reopen(
     causes: bool = False,
     fresh: bool = False,
     without: Container[str] = (),
+    plain_parents: Container[str] = (),
 ) -> str:
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
 
     With `causes`, the dependencies that block the task are reopened too, at any depth, and so are their dependents
     (S6.8). A parent is always reopened with its causes. With `fresh`, a parent first loses its children. The inputs
-    of a task are always reopened with the task (S23.6). The tasks in `without` stay as they are.
+    of a task are always reopened with the task (S23.6). The tasks in `without` stay as they are. For
+    `plain_parents`, see `rejoin_order`.
 
     Raises:
         TaskNotFoundError: the id is not stored.
         TaskStateError: the task is not failed, cancelled or scheduled for a retry, its key is held by another
-            active task, or a dependency did not complete; nothing has changed then.
+            active task, a dependency did not complete, or it would break `in_order`. The caller undoes the changes.
     """
     task = await tx.require(task_id)
     if task.status is TaskStatus.RETRY_SCHEDULED:
@@ -121,6 +135,7 @@ async def reopen(
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
         if task_id in reopened:
             await keep_trees_apart(tx, start)
+            await rejoin_order(tx, start, plain_parents)
             return task_id
     states = await _states_of(tx, task)
     if verdict := _obstacle(task, states):
@@ -139,6 +154,7 @@ async def reopen(
         cascaded = await cascaded_from(tx, [task_id], without=[task_id])
         await reopen_unblocked(tx, leaving_out(cascaded, without), is_strict=True)
         await keep_trees_apart(tx, start)
+    await rejoin_order(tx, start, plain_parents)
     return task_id
 
 
@@ -291,12 +307,14 @@ async def _first_to_retry(tx: Transaction, task: StoredTask | None) -> StoredTas
 
 
 async def reopen_together(tx: Transaction, ids: Collection[str]) -> None:
-    """Reopen some failed and cancelled tasks of one tree, except those that another failure blocks.
+    """Reopen some failed and cancelled tasks of one tree, except outdated ones and those that a failure blocks.
 
     A ready task that would have taken the default in place of one of them waits for its output.
     """
     tasks = {id_: task for id_, task in (await tx.get_many(ids)).items() if task.status in REOPENABLE}
+    tasks, mark = leaving_out(tasks, await OutdatedSearch(tx).among(tasks.values())), len(tx.journal)
     reopened = await reopen_unblocked(tx, tasks, one_tree=tasks)
+    await rejoin_order(tx, mark)
     for reader in await tx.dependents_of(reopened, without=reopened) if reopened else ():
         if reader.status is TaskStatus.PENDING:
             tx.put(transitions.defer(reader, (), tx.now))
@@ -397,10 +415,14 @@ async def _reopen_one(
 ) -> None:
     """Reopen a task that the states of its dependencies do not block. One of its `peers` may hold its key."""
     predecessor = None
+    if task.in_order and task.children is None:
+        task = unlinked(task)
+    elif task.in_order:
+        tx.reads.note_new_holder(task.id)
     if task.deduplication_key is not None:
         mark = len(tx.journal)
         holder = await find_holder(tx, task.deduplication_key)
-        tx.reads.note_reopened(task.id)
+        tx.reads.note_new_holder(task.id)
         if len(tx.journal) > mark:
             # A holder has expired, and may have taken a shared input with it.
             states = await _states_of(tx, task)
@@ -422,7 +444,7 @@ async def _reopen_one(
             f"task {task.id!r} cannot be retried: it needs {verdict.by!r}, which cannot be resumed; "
             f"the retry of {verdict.by!r} says why"
         )
-    waits = verdict is not Verdict.RELEASE or task.children is not None
+    waits = verdict is not Verdict.RELEASE or task.children is not None or task.in_order
     task = tx.put(
         transitions.reopen(task, TaskStatus.WAITING if waits else TaskStatus.PENDING, tx.now, policy)
     )

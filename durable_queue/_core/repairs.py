@@ -50,7 +50,7 @@ async def repair_of(tx: Transaction, task: StoredTask) -> Repair:
     ancestors = await ancestors_of(tx.storage, task)
     cause_id = task.last_failure.cause_task_id if task.last_failure else None
     causes = await tx.get_many([cause_id] if cause_id else [])
-    family = [task, *ancestors] if any(one.is_replacing for one in (task, *ancestors)) else []
+    family = [task, *ancestors] if any(one.is_replacing or one.in_order for one in (task, *ancestors)) else []
     outdated = await OutdatedSearch(tx).among([*family, *causes.values()])
     if newer := next((outdated[id_] for id_ in (task.id, *causes) if id_ in outdated), None):
         return Repair(outdated_by=newer)

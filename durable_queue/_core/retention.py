@@ -6,6 +6,7 @@ from collections.abc import Collection
 from datetime import datetime, timedelta
 
 from durable_queue._core.operations import PURGE_BATCH, kept_for_groups, size_beside
+from durable_queue._core.ordering import kept_for_order
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import COMPLETED
 from durable_queue.tasks import StoredTask
@@ -26,7 +27,7 @@ class Sweep:
         self.start: StoredTask | None = None
         # For each dependent that keeps tasks, when the oldest of their batch was created.
         self._keeps_from: dict[str, datetime] = {}
-        # The same for the active members that keep the tasks with a key in their group.
+        # The same for the members that keep tasks of their group, for the sake of a key or of the order.
         self._members: dict[str, datetime] = {}
 
     def reset(self) -> None:
@@ -48,7 +49,7 @@ class Sweep:
         if not size and least > PURGE_BATCH:
             return await self.purge_batch(tx, not_after=not_after, after=after, size=least)
         needed = {task_id for ids in needs.values() for task_id in ids}
-        kept = await kept_for_groups(tx, old)
+        kept = await kept_for_groups(tx, old) | await kept_for_order(tx, old)
         for task in old:
             if task.id not in needed and task.id not in kept and not task.held_spawns:
                 tx.remove(task.id)

@@ -9,6 +9,7 @@ from durable_queue._core.failures import reason_of, status_of
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.overlap import keep_trees_apart
+from durable_queue._core.rejoining import rejoin_order
 from durable_queue._core.reopening import cascaded_from, leaving_out, reopen, reopen_unblocked, with_causes
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
@@ -43,6 +44,9 @@ async def reopen_group(
 
     Returns:
         How many members were reopened, and the running ones that were asked to stop. If any, nothing is changed.
+
+    Raises:
+        TaskStateError: the children of a task with `in_order` would run out of order.
     """
     members = await tx.group(group)
     if ending := [task.id for task in members if is_stopping(task)]:
@@ -61,6 +65,7 @@ async def reopen_group(
     mark = len(tx.journal)
     reopened = await reopen_unblocked(tx, leaving_out(tasks, await search.among(tasks.values())))
     await keep_trees_apart(tx, mark)
+    await rejoin_order(tx, mark)
     return len(chosen.keys() & reopened), []
 
 
@@ -111,7 +116,8 @@ async def _replay(
 
 def _check_current(task: StoredTask, outdated: Mapping[str, str]) -> None:
     if newer := outdated.get(task.id):
-        raise TaskStateError(f"task {task.id!r} is outdated: task {newer!r} has a newer call")
+        option = " with in_order" if task.in_order else ""
+        raise TaskStateError(f"task {task.id!r} is outdated: task {newer!r} has a newer call{option}")
 
 
 async def _passed_letters(tx: Transaction, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, TypeAlias
 import attrs
 
 from durable_queue import events
+from durable_queue._core.places import Places
 from durable_queue._core.reads import Reads
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transitions import changed, was_claimed
@@ -22,7 +23,7 @@ from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import TaskFilter
 from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.storage._ordering import is_expired, order_key
+from durable_queue.storage._ordering import indexed_key, is_expired, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 CHECKPOINT_EVERY = 64
@@ -79,7 +80,7 @@ class Transaction:
         entries: what the cache is to remember, by the id of the task that completes with it.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
         spawners: the types of the tasks that it stores together with tasks which they have spawned.
-        stopping: pairs of a deduplication key that a cancel has freed, and a task that still runs for it.
+        stopping: pairs of an `indexed_key` that a cancel has freed, and a task that still runs for it.
     """
 
     __slots__ = (
@@ -87,6 +88,7 @@ class Transaction:
         "_conflicting",
         "_conflicting_by_key",
         "_kept",
+        "_places",
         "_reads",
         "_sequences",
         "by_dependency",
@@ -127,6 +129,7 @@ class Transaction:
         self.by_dependency: dict[str, tuple[str] | list[str]] = {}
         self._by_key: dict[str, list[str]] = {}
         self._kept: dict[str, StoredTask] = {}
+        self._places: Places | None = None
         self._reads: Reads | None = None
         self._sequences = sequences or Sequences()
         self._conflicting = conflicting
@@ -138,6 +141,13 @@ class Transaction:
         if self._reads is None:
             self._reads = Reads()
         return self._reads
+
+    @property
+    def places(self) -> Places:
+        """The changed records that have `in_order`."""
+        if self._places is None:
+            self._places = Places()
+        return self._places
 
     # Changes
 
@@ -153,6 +163,8 @@ class Transaction:
             self._index(task)
         if before is None and task.deduplication_key is not None:
             self._by_key.setdefault(task.deduplication_key, []).append(task_id)
+        if task.in_order:
+            self._index_place(before, task)
         self.records[task_id] = task
         self.journal.append((task_id, task, event, duration))
         return task
@@ -167,6 +179,11 @@ class Transaction:
             elif known is not alone:
                 index[dependency] = [*known, task.id]
 
+    def _index_place(self, before: StoredTask | None, task: StoredTask) -> None:
+        self.places.replace(before, task)
+        if (key := indexed_key(task)) and not (before and before.reached_front):
+            self._by_key.setdefault(key, []).append(task.id)
+
     def finish(self, task: StoredTask, duration: timedelta | None = None) -> StoredTask:
         """Put a terminal record with the event of its status, and return it."""
         if task.schedule is not None:
@@ -180,6 +197,8 @@ class Transaction:
 
     def remove(self, task_id: str) -> None:
         """Delete a record."""
+        if (before := self.records.get(task_id)) and before.in_order:
+            self.places.replace(before, None)
         self.records[task_id] = None
         self.journal.append((task_id, None, None, None))
 
@@ -345,12 +364,12 @@ class Transaction:
         return [task for task in found if is_expired(task, self.now)]
 
     async def key_holders(self, key: str) -> list[StoredTask]:
-        """Return the active tasks with a deduplication key in order, but one that follows another after that one."""
+        """Return the active tasks with an `indexed_key` in order, but one that follows another after that one."""
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
         # The list grows meanwhile. Only a task that has begun, or whose inputs may have, can have a successor.
         for task in stored:
-            if was_claimed(task) or task.children is not None or task.takes_outputs:
+            if not task.in_order and (was_claimed(task) or task.children is not None or task.takes_outputs):
                 waiting = await self.storage.get_waiting_dependents_of([task.id])
                 stored += [one for one in waiting if one.deduplication_key == key]
         if first is not None and is_expired(first, self.now):
@@ -362,9 +381,7 @@ class Transaction:
         # The storage may not return a holder that this transaction has already changed.
         self.reads.expect_holders(key, stored_ids.union(changed_ids))
         found = self._overlay(stored, changed_ids)
-        active = {
-            task.id: task for task in found if task.deduplication_key == key and not task.status.is_terminal
-        }
+        active = {task.id: task for task in found if indexed_key(task) == key and not task.status.is_terminal}
         # A follower from another process can have the earlier `created_at`.
         return sorted(
             active.values(), key=lambda task: (any(id_ in active for id_ in task.depends_on), order_key(task))
@@ -376,7 +393,7 @@ class Transaction:
             tasks = await self.get_many(self._conflicting)
             self._conflicting_by_key = {}
             for task in tasks.values():
-                self._conflicting_by_key.setdefault(task.deduplication_key, []).append(task)
+                self._conflicting_by_key.setdefault(indexed_key(task), []).append(task)
         return self._conflicting_by_key.get(key, ())
 
     async def step_names(self, task: StoredTask) -> Sequence[str]:

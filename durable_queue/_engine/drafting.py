@@ -224,6 +224,8 @@ class Drafting:
                 raise
             which = _which_call(node.task, [one.task for one in self._nodes[:given]])
             raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
+        if record.in_order:
+            _check_in_order(node, task_type, takes_outputs=bool(outputs))
         return Draft(
             node.name,
             freeze(record),
@@ -287,6 +289,18 @@ class Drafting:
         record.tolerated = tolerated_among(template.outputs).difference(record.depends_on)
         record.depends_on = tuple(dict.fromkeys([*record.depends_on, *template.outputs]))
         return list(template.outputs)
+
+
+def _check_in_order(node: Node, task_type: TaskType, *, takes_outputs: bool) -> None:
+    """Refuse a call that cannot have a place in the order of a group (S32.4)."""
+    if takes_outputs or node.is_input or node.parent_id is not None:
+        what = "take outputs" if takes_outputs else "be an input or a child"
+        raise ValueError(
+            f"a call of {task_type.name!r} with in_order cannot {what}; enqueue or spawn it with plain arguments, "
+            "or give in_order to a task function that returns this call's output"
+        )
+    if node.options.get("group") is None or node.inherits_group:
+        raise ValueError("in_order needs a group whose order the task keeps; pass group= in the same call")
 
 
 def _which_call(call: Any, tasks: Sequence[object]) -> str:

@@ -16,6 +16,7 @@ import durable_queue
 from durable_queue._util import json_text
 from durable_queue._util.checks import (
     AUTOMATIC,
+    FRONT_PREFIX,
     check_delay,
     check_kind,
     check_name,
@@ -48,6 +49,7 @@ class _CommonOptions(TypedDict, total=False):
     depends_on: Iterable[str]
     on_dependency_failure: durable_queue.DependencyFailurePolicy
     group: str | None
+    in_order: bool | None
     run_at: datetime | None
     delay: Duration | None
     expires_at: datetime | None
@@ -103,12 +105,13 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         )
     return {
         "key": _optional_name(options, "key"),
-        "deduplication_key": _optional_name(options, "deduplication_key"),
+        "deduplication_key": _deduplication_key(options),
         "idempotency_key": _optional_name(options, "idempotency_key"),
         "priority": _check_priority(options.get("priority", 0)),
         "depends_on": options.get("depends_on", ()),
         "on_dependency_failure": on_failure,
         "group": _optional_name(options, "group"),
+        "in_order": _is_in_order(options),
         "name": label(options.get("name")),
         "next_attempt_at": _instant(options, "run_at", "delay", now, past_is_none=True),
         "expires_at": _instant(options, "expires_at", "expires_in", now, past_is_none=False),
@@ -210,6 +213,25 @@ def label(name: str | None) -> str | None:
 def _optional_name(options: Mapping[str, Any], name: str) -> str | None:
     value = options.get(name)
     return None if value is None else check_name(value, name)
+
+
+def _deduplication_key(options: Mapping[str, Any]) -> str | None:
+    key = _optional_name(options, "deduplication_key")
+    if key is not None and key.startswith(FRONT_PREFIX):
+        raise ValueError(f"keys that start with {FRONT_PREFIX!r} are the queue's own; choose another")
+    return key
+
+
+def _is_in_order(options: Mapping[str, Any]) -> bool:
+    if (in_order := options.get("in_order")) is None:
+        return False
+    check_kind(in_order, bool, "in_order", "True or False")
+    if in_order and (options.get("deduplication_key") is not None or options.get("replace")):
+        raise ValueError(
+            "in_order runs every call, so it takes no deduplication_key or replace; use key= for an enqueue that "
+            "may be repeated, or leave in_order out if only the latest call matters"
+        )
+    return bool(in_order)
 
 
 def _check_priority(value: object) -> int:

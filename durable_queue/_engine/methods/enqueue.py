@@ -153,6 +153,10 @@ def run_factory(drafter: Drafter, task: Any, options: dict[str, Any]) -> StoredT
 
     def record_of(made: object) -> StoredTask:
         nodes = one_node(made, options)
+        if nodes[0].options.get("in_order"):
+            raise ValueError(
+                "a scheduled call cannot have in_order; schedule a task function that spawns this call"
+            )
         draft = next(iter(Drafting(drafter, nodes, drafter.clock.now())))
         if draft.outputs:
             raise ValueError(

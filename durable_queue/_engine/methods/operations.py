@@ -8,6 +8,7 @@ with the transaction, so that the next consumer goes on there after a crash. Nam
 
 from __future__ import annotations
 
+from collections.abc import Container
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -117,7 +118,7 @@ class Retry(Operation[str]):
         async def decide(tx: Transaction) -> str:
             await _refuse_interrupted(target, tx, self.task_id)
             mark = len(tx.journal)
-            await self.decide(tx)
+            await self.decide(tx, target.outdated_calls.plain_parents)
             suspects[:] = await target.outdated_calls.suspects_in(tx, mark)
             return self.task_id
 
@@ -126,7 +127,7 @@ class Retry(Operation[str]):
             await target.outdated_calls.check_retry(suspects)
         return self.task_id
 
-    async def decide(self, tx: Transaction) -> str:
+    async def decide(self, tx: Transaction, plain_parents: Container[str] = ()) -> str:
         rule = partial(reopening.reopen, without=set(self.without)) if self.keeps_time else reopening.retry
         await rule(
             tx,
@@ -135,6 +136,7 @@ class Retry(Operation[str]):
             dependents=self.dependents,
             causes=self.causes,
             fresh=self.fresh,
+            plain_parents=plain_parents,
         )
         if self.fresh and tx.storage.has_steps:
             tx.forgotten += (self.task_id,)
@@ -267,16 +269,15 @@ class Purge(Operation[int]):
     so_far: int = 0
     after: StoredTask | None = None
     is_request: bool = False
+    has_begun: bool = False
 
     async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         self.is_request = True
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
-        status, *others = sorted(
-            dict.fromkeys(self.statuses), key=lambda one: one is not TaskStatus.COMPLETED
-        )
-        # Completed tasks come first, so `not_after` is still the caller's here, and not the bound from below.
-        is_first = status is TaskStatus.COMPLETED and self.after is None
+        status, *others = operations.purgeable(self.statuses)
+        # The cache comes first, while `not_after` is still the caller's, and not the bound from below.
+        is_first = TaskStatus.COMPLETED in self.statuses and self.after is None and not self.has_begun
         if is_first and self.not_after and await operations.purge_entries(tx.storage, self.not_after):
             return attrs.evolve(self)
         # A request may go on long after a crash, and must not delete what has ended since.
@@ -285,7 +286,7 @@ class Purge(Operation[int]):
         count += self.so_far
         if last is not None:
             return Purge(self.statuses, bound, count, _cursor(last))
-        return Purge(others, bound, count) if others else count
+        return Purge(others, bound, count, has_begun=True) if others else count
 
 
 @attrs.define(repr=False, eq=False)
