@@ -27,6 +27,7 @@ from contract_tests._capabilities.cache import CacheArea
 from contract_tests._capabilities.children import ChildrenArea
 from contract_tests._capabilities.declarations import DeclarationsArea
 from contract_tests._capabilities.encryption import EncryptionArea
+from contract_tests._capabilities.in_order import InOrderArea
 from contract_tests._capabilities.markers import MarkersArea
 from contract_tests._capabilities.metadata import MetadataArea
 from contract_tests._capabilities.read_ahead import AheadArea
@@ -59,6 +60,7 @@ class QueueStorageContract(
     WalkArea,
     SizesArea,
     # The capabilities
+    InOrderArea,
     CacheArea,
     RewritingArea,
     EncryptionArea,

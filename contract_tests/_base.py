@@ -215,6 +215,7 @@ _WITHOUT = {
     Capability.METADATA: "a task that has metadata is refused",
     Capability.ENCRYPTION: "a wrong key is noticed only for each task, and reencrypt rewrites only tasks",
     Capability.CACHE: "a function with cache=True is refused",
+    Capability.IN_ORDER: "a task with in_order is refused",
 }
 
 

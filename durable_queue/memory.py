@@ -359,7 +359,8 @@ class MemoryQueueStorage(QueueStorage):
         after: StoredTask | None = None,
     ) -> list[StoredTask]:
         """Return the records that match a filter. It reads no more of a group than it needs."""
-        if (group := wanted.group) is None:
+        # A subclass with its own `get_by_group` counts on the default, which calls that.
+        if (group := wanted.group) is None or type(self).get_by_group is not MemoryQueueStorage.get_by_group:
             return await super().get_matching(wanted, newest_first=newest_first, limit=limit, after=after)
         check_limit(limit)
         start = None if after is None else order_key(after)
@@ -373,7 +374,7 @@ class MemoryQueueStorage(QueueStorage):
         return list(islice(filter(wanted.matches, tasks), limit))
 
     def _members(self, group: str, status: TaskStatus) -> SortedList:
-        """Return the `order_key` of each member with a status. The index is made on demand, since few groups need it."""
+        """Return the `order_key` of each member with a status. Few groups need that, so the first call sorts them."""
         if (name := (group, status)) not in self._sorted_members:
             self._sorted_members[name] = SortedList(map(order_key, self._named(self._by_group, name)))
         return self._sorted_members[name]

@@ -45,7 +45,7 @@ from durable_queue.functions import TaskFunction
 from durable_queue.graph import TaskGraph, graph_nodes
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.serialization import Task
-from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage
+from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage, TaskFilter
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import is_expired
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
@@ -79,11 +79,11 @@ class Lookups(Protocol):
 
 
 class TransactionReader(Lookups):
-    """A base class for `Lookups`, with defaults for what only ``deduplicate_running=False`` and encryption need.
+    """A base class for `Lookups`, with defaults for what only some options and encryption need.
 
     Attributes:
         has_steps: whether `get_step_names` is asked.
-        capabilities: those of the storage that matter to an enqueue: `CHILDREN`, `METADATA` and `ENCRYPTION`.
+        capabilities: those of the storage. An enqueue looks for `CHILDREN`, `METADATA`, `ENCRYPTION` and `IN_ORDER`.
     """
 
     has_steps = False
@@ -96,6 +96,10 @@ class TransactionReader(Lookups):
     async def get_step_names(self, task: StoredTask) -> list[str]:  # noqa: ARG002 - for overrides
         """See `QueueStorage.get_step_names`."""
         return []
+
+    async def get_matching(self, wanted: TaskFilter, **options: Any) -> list[StoredTask]:
+        """See `QueueStorage.get_matching`. An enqueue with `in_order` asks only for the newest record of a group."""
+        raise NotImplementedError("this enqueuer has no get_matching, which in_order needs; use the queue")
 
     async def get_keys_in_use(self) -> KeysInUse:
         """See `QueueStorage.get_keys_in_use`; this and the next two are asked with `Capability.ENCRYPTION`."""

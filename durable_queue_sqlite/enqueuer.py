@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Collection
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from durable_queue import BlockingQueue, DurableQueue, StoredTask
-from durable_queue.storage import Capability, KeysInUse
+from durable_queue.storage import KeysInUse, TaskFilter
 from durable_queue.submission import (
     Submission,
     TransactionReader,
@@ -21,7 +21,7 @@ from durable_queue_sqlite._operations import encrypting, reading, step_rows, wri
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._wake.wake_ups import expect_commit
-from durable_queue_sqlite.storage import SqliteQueueStorage
+from durable_queue_sqlite.storage import CAPABILITIES, SqliteQueueStorage
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
@@ -83,7 +83,7 @@ class _Lookups(TransactionReader):
     """What the open transaction sees."""
 
     has_steps = True
-    capabilities = Capability.ATOMIC | Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION
+    capabilities = CAPABILITIES
 
     def __init__(self, session: Session, submission: Submission[Any]) -> None:
         self._session = session
@@ -94,6 +94,9 @@ class _Lookups(TransactionReader):
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         return reading.get_many(self._session, ids)
+
+    async def get_matching(self, wanted: TaskFilter, **_: Any) -> list[StoredTask]:
+        return reading.get_matching(self._session, wanted, newest_first=True, limit=1, after=None)
 
     async def get_max_sequence(self) -> int:
         return reading.get_max_sequence(self._session)

@@ -51,7 +51,7 @@ _Ts = TypeVarTuple("_Ts")
 _SHORT_IDS = 16
 """The most records or entries of a read for `run_inline`."""
 
-_CAPABILITIES = (
+CAPABILITIES = (
     Capability.ATOMIC
     | Capability.READ_AHEAD
     | Capability.MARKERS
@@ -110,7 +110,7 @@ class SqliteQueueStorage(QueueStorage):
     @property
     def capabilities(self) -> Capability:  # type: ignore[override]  # they follow from the path
         """All of them, but ``":memory:"`` takes no requests."""
-        return _CAPABILITIES if self.consumer_mailbox is None else _CAPABILITIES | Capability.REQUESTS
+        return CAPABILITIES if self.consumer_mailbox is None else CAPABILITIES | Capability.REQUESTS
 
     @property
     def identity(self) -> str | None:  # type: ignore[override]  # not assigned: a subclass may have its own
@@ -288,7 +288,10 @@ class SqliteQueueStorage(QueueStorage):
     ) -> list[StoredTask]:
         """Return the records that match a filter, in order or in reverse."""
         check_limit(limit)
-        return await self._run("get_matching", reading.get_matching, wanted, bool(newest_first), limit, after)
+        is_short = limit == 1 and wanted == TaskFilter(wanted.statuses, group=wanted.group)
+        return await self._run(
+            "get_matching", reading.get_matching, wanted, bool(newest_first), limit, after, is_short=is_short
+        )
 
     async def get_next_ready(self, now: datetime) -> StoredTask | None:
         """Return the first record in ready order that is eligible at `now`, or None."""

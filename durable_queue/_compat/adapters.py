@@ -157,7 +157,7 @@ def _infer_capabilities(storage: Any, base: type) -> Capability:
             found |= capability
     if base.__name__ == _MEMORY and _overrides(storage, base, "apply", "save", "update"):
         # It may keep the records in a form of its own, which has no place for a newer field.
-        found &= ~Capability.METADATA
+        found &= ~(Capability.METADATA | Capability.IN_ORDER)
     is_atomic = storage.atomic if _overrides(storage, base, "atomic") else Capability.ATOMIC in found
     reads = storage.reads_ahead if _overrides(storage, base, "reads_ahead") else _reads_ahead(storage, base)
     for capability, has_it in (
@@ -169,6 +169,9 @@ def _infer_capabilities(storage: Any, base: type) -> Capability:
     if not is_atomic or _overrides(storage, base, "apply", "forget_steps"):
         # Its `apply` knows three kinds of change, and `SaveEntry` is none of them.
         found &= ~Capability.CACHE
+    if not is_atomic or _overrides(storage, base, "find_active_by_deduplication_key"):
+        # Its own search knows nothing of `indexed_key`.
+        found &= ~Capability.IN_ORDER
     return found
 
 
@@ -198,9 +201,9 @@ def capabilities_of(storage: Any) -> Capability:
     if isinstance(found, Capability):
         # Tests set `atomic` on an object to take the other path.
         if Capability.ATOMIC in found and vars(storage).get("atomic", True):
-            return found
-        # A class that hides `ATOMIC` and all that needs it may have been written before `CACHE` was among that.
-        return found & ~(Capability.ATOMIC | Capability.CACHE)
+            return found if Capability.CHILDREN in found else found & ~Capability.IN_ORDER
+        # A class that hides a capability may be older than others that need it.
+        return found & ~(Capability.ATOMIC | Capability.CACHE | Capability.IN_ORDER)
     is_misspelt = isinstance(found, Collection) and any(isinstance(one, Capability) for one in found)
     if is_misspelt or (base := _earlier_base(storage)) is None:
         raise TypeError(

@@ -29,6 +29,19 @@ SELF_CONTAINED: Final = {
 """The functions that `bind_functions` has given the settings that they need, with the types of their parameters. Only
 these are called on a connection of the application."""
 
+_NEWEST_MEMBERS: Final = """(
+    SELECT id, fields, payload, result, metadata
+    FROM unnest('{{pending,waiting,running,retryScheduled,completed,failed,cancelled}}'::text[]) AS wanted, LATERAL (
+        SELECT * FROM {schema}.tasks WHERE group_key = {schema}.shortened({0}) AND status = wanted
+        ORDER BY created_at DESC, sequence DESC LIMIT {1}
+    ) AS task
+    ORDER BY created_at DESC, sequence DESC LIMIT {1}
+) AS newest"""
+
+SUBQUERIES: Final = {"get_newest_members": (_NEWEST_MEMBERS, ("text", "bigint"))}
+"""What is called like those functions, but needs no migration. It is planned with the application's settings, so it has
+exactly the order of an index. With `id` in the order, the planner may read and sort a whole group."""
+
 
 def call_of(schema: str, function: str, arguments: Iterable[Any]) -> tuple[str, dict[str, Any]]:
     """Return the statement that calls a function, and its parameters."""

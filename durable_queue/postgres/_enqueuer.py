@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Awaitable, Collection, Iterable
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from durable_queue.blocking import BlockingQueue
 from durable_queue.errors import CorruptRecordError, StorageError
@@ -18,7 +18,7 @@ from durable_queue.postgres._transaction import AnyConnection, CallerTransaction
 from durable_queue.postgres._wire import Row
 from durable_queue.postgres._writing import Write
 from durable_queue.queue import DurableQueue
-from durable_queue.storage import KeysInUse, Preconditions, Save
+from durable_queue.storage import KeysInUse, Preconditions, Save, TaskFilter
 from durable_queue.submission import Submission, TransactionReader
 from durable_queue.tasks import StoredTask
 from durable_queue.transactional import Enqueuer
@@ -119,6 +119,14 @@ class _Enqueue(TransactionReader):
 
     async def get_many(self, ids: Collection[str]) -> dict[str, StoredTask]:
         return {task.id: task for task in _readable(await self._call("get_tasks", names_to_json(ids)))}
+
+    async def get_matching(self, wanted: TaskFilter, **_: Any) -> list[StoredTask]:
+        limit = 1
+        while True:
+            rows = await self._call("get_newest_members", searchable(wanted.group or ""), limit)
+            if (tasks := _readable(rows)) or len(rows) < limit:
+                return tasks[:1]
+            limit *= 2
 
     async def get_max_sequence(self) -> int:
         return self._max_sequence

@@ -22,7 +22,7 @@ from psycopg.rows import tuple_row
 
 from durable_queue.errors import StorageError
 from durable_queue.postgres._address import check_schema
-from durable_queue.postgres._calls import SELF_CONTAINED, Call, identifier
+from durable_queue.postgres._calls import SELF_CONTAINED, SUBQUERIES, Call, identifier
 from durable_queue.postgres._errors import error_for
 from durable_queue.postgres._wire import Row, encode_value
 from durable_queue.transactional import (
@@ -131,11 +131,12 @@ class CallerTransaction:
 def _call_as_bytes(schema: str, function: str, arguments: Sequence[object]) -> tuple[str, dict[str, Any]]:
     """Return a statement that yields each row of a function as the bytes of a JSON object, and its parameters."""
     parameters = {str(number): encode_value(value) for number, value in enumerate(arguments)}
-    typed = ", ".join(
-        f"convert_from(%({name})s, 'UTF8')::{kind}"
-        for name, kind in zip(parameters, SELF_CONTAINED[function], strict=False)
-    )
-    call = f"{identifier(schema)}.{function}({typed})"
+    subquery, kinds = SUBQUERIES.get(function) or (None, SELF_CONTAINED[function])
+    typed = [
+        f"convert_from(%({name})s, 'UTF8')::{kind}" for name, kind in zip(parameters, kinds, strict=False)
+    ]
+    name = identifier(schema)
+    call = subquery.format(*typed, schema=name) if subquery else f"{name}.{function}({', '.join(typed)})"
     statement = f"SELECT convert_to(row_to_json(found)::text, 'UTF8') FROM (SELECT * FROM {call}) AS found"
     return statement, parameters
 

@@ -289,7 +289,8 @@ def _ready_head(
 def get_judgeable(session: Session, ids: Collection[str]) -> list[StoredTask]:
     """Return the waiting dependents that can be decided, and read on along those that may be links of chains."""
     found = session.records(session.fetch(queries.GET_JUDGEABLE, (as_json(ids),)))
-    heads = [task.id for task in found if len(task.depends_on) == 1]
+    # Groups with `in_order` take turns, so each would throw away the links that were read for another.
+    heads = [task.id for task in found if len(task.depends_on) == 1 and not task.in_order]
     if 0 < len(heads) <= LINKS_AHEAD // 2 and session.links.after(heads) is None:
         rows, _ = _fetch_ahead(session, queries.READ_CHAINS, (as_json(heads), LINKS_AHEAD))
         # An unreadable link is reported when its turn comes.

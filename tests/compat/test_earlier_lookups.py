@@ -3,8 +3,8 @@
 import attrs
 import pytest
 
-from durable_queue import TaskStatus
-from durable_queue.submission import Submitter
+from durable_queue import MemoryQueueStorage, TaskStatus
+from durable_queue.submission import Submitter, TransactionReader
 from tests.compat.adapters import Lookups, LookupsWithDependents
 from tests.helpers.support import Work
 
@@ -33,3 +33,14 @@ def test_the_follower_of_a_running_task_is_found_with_the_fifth_method(kind, fin
 
     assert follower.depends_on == (running.id,)
     assert (enqueue(kind([running, follower]), **options)[1] == follower_id) is finds_it
+
+
+class ReaderWithCopiedCapabilities(Lookups, TransactionReader):
+    capabilities = MemoryQueueStorage.capabilities
+
+
+@pytest.mark.parametrize("kind", [Lookups, ReaderWithCopiedCapabilities])
+def test_lookups_that_cannot_find_the_end_of_a_group_refuse_in_order(kind):
+    assert enqueue(kind([]), group="item")
+    with pytest.raises(NotImplementedError, match="in_order"):
+        enqueue(kind([]), group="item", in_order=True)

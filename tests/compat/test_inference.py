@@ -4,14 +4,17 @@ import weakref
 
 import pytest
 
+from contract_tests import make_task
 from durable_queue import DurableQueue, MemoryQueueStorage
-from durable_queue.storage import Capability, ForwardingStorage
+from durable_queue.storage import Capability, ForwardingStorage, TaskFilter
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.compat import adapters, stores
 from tests.helpers.support import Work
 
 ALL = ~Capability.NONE
-OF_4901CAF = ALL & ~(Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION | Capability.CACHE)
+OF_4901CAF = ALL & ~(
+    Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION | Capability.CACHE | Capability.IN_ORDER
+)
 """Nothing shows that an adapter keeps the newer fields, unless it inherits from one of ours."""
 OF_MEMORY = MemoryQueueStorage.capabilities
 
@@ -97,3 +100,39 @@ async def test_a_subclass_of_memory_with_its_own_writes_refuses_metadata():
 
     with pytest.raises(NotImplementedError, match="METADATA"):
         await queue.enqueue(Work(), metadata={"a": "b"})
+
+
+class OwnSearch(MemoryQueueStorage):
+    async def find_active_by_deduplication_key(self, key):
+        return next((task for task in await self.get_pending() if task.deduplication_key == key), None)
+
+
+class WithoutChildren(MemoryQueueStorage):
+    capabilities = OF_MEMORY & ~Capability.CHILDREN
+
+
+class WithoutAtomic(MemoryQueueStorage):
+    capabilities = OF_MEMORY & ~(Capability.ATOMIC | Capability.CHILDREN | Capability.STEPS)
+
+
+@pytest.mark.parametrize(
+    "make", [OwnSearch, WithoutChildren, WithoutAtomic, lambda: adapters.JournalledMemory([])]
+)
+async def test_a_subclass_that_could_lose_the_order_refuses_it(make, wrap):
+    """C16.1."""
+    storage = wrap(make())
+    queue = DurableQueue(storage)
+    queue.register(Work)
+    await queue.enqueue(Work(), group="item")
+
+    assert Capability.IN_ORDER not in ForwardingStorage(storage).capabilities
+    with pytest.raises(NotImplementedError, match="in_order"):
+        await queue.enqueue(Work(), group="item", in_order=True)
+
+
+async def test_a_subclass_of_memory_still_lists_a_group_with_its_own_method():
+    class Archived(MemoryQueueStorage):
+        async def get_by_group(self, group, *, status=None):
+            return [make_task(group=group)]
+
+    assert await Archived().get_matching(TaskFilter(group="old"), limit=1) == [make_task(group="old")]

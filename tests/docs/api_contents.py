@@ -202,6 +202,7 @@ PAGES = [
                 Change TaskChange Preconditions KnownDependents WriteConflictError ForgetSteps SaveEntry Answer
                 CacheEntry Children ExternalChanges KeyHeads KeysInUse ReadyHead Rewrite StorageListener StoredMarker
                 StoredStep Survey TaskFilter CallsUnderWay PAGE_SIZE can_be_claimed can_expire ready_since check_limit
+                indexed_key
                 fold_changes fold_entries pages run_inline
             """,
             "durable_queue.capabilities": "Request MAX_ARRIVALS",

@@ -20,6 +20,7 @@ from durable_queue.storage import (
     KeysInUse,
     SaveEntry,
     StorageListener,
+    indexed_key,
 )
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.storage.contract.markers import mark_in_file
@@ -296,6 +297,60 @@ class AnnouncesAfterItHasReturned(ForwardingStorage):
     consumer_listener = property(fset=_listen)
 
 
+class _Rewriting(ForwardingStorage):
+    async def apply(self, changes):
+        await super().apply([attrs.evolve(one, task=await self.rewrite(one.task)) for one in changes])
+
+
+def _drops(field, default):
+    async def rewrite(self, task):
+        return attrs.evolve(task, **{field: default})
+
+    return type(f"Drops_{field}", (_Rewriting,), {"rewrite": rewrite})
+
+
+for _field in (
+    ("in_order", False),
+    ("reached_front", False),
+    ("behind", frozenset()),
+    ("outlasts", frozenset()),
+):
+    fails("test_the_fields_of_the_order_come_back")(_drops(*_field))
+
+
+@fails("test_the_fields_of_the_order_come_back")
+class KeepsARemovedEdge(ForwardingStorage):
+    async def get_waiting_dependents(self, task_id):
+        return await self.get_by_group("g")
+
+
+@fails("test_the_fields_of_the_order_come_back", "test_the_front_holds_its_indexed_key")
+class ShowsTheKeyOfTheFront(_Rewriting):
+    async def rewrite(self, task):
+        return attrs.evolve(task, deduplication_key=indexed_key(task), reached_front=False)
+
+
+@fails("test_the_front_holds_its_indexed_key")
+class NeverLeavesTheFront(_Rewriting):
+    async def rewrite(self, task):
+        stored = await self.get(task.id) or task
+        return attrs.evolve(task, reached_front=task.reached_front or stored.reached_front)
+
+
+@fails("test_the_front_holds_its_indexed_key")
+class FindsOnlyDeduplicationKeys(ForwardingStorage):
+    async def find_active_by_deduplication_key(self, key):
+        found = await super().find_active_by_deduplication_key(key)
+        return found if found and found.deduplication_key else None
+
+
+@fails("test_a_waiting_task_without_dependencies_is_named")
+class NamesOnlyDependents(ForwardingStorage):
+    async def changes_elsewhere(self):
+        found = await self.get_many(await super().changes_elsewhere())
+        return [task.id for task in found.values() if task.depends_on]
+
+
 async def run(wrapper, test, path):
     method = getattr(Contract(), test)
     fixtures = {
@@ -316,6 +371,16 @@ async def test_a_mutant_fails_where_the_plain_wrapper_passes(tmp_path, mutant, t
         await run(mutant, test, tmp_path / "mutant.db")
 
 
+@pytest.mark.medium
+async def test_preconditions_have_to_see_the_front(tmp_path):
+    class Overlooks(ForwardingStorage):
+        async def apply(self, changes):
+            await super().apply([attrs.evolve(one, preconditions=None) for one in changes])
+
+    with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
+        await run(Overlooks, "test_the_front_holds_its_indexed_key", tmp_path / "queue.db")
+
+
 @pytest.mark.parametrize(
     ("capability", "test"),
     [
@@ -330,6 +395,7 @@ async def test_a_mutant_fails_where_the_plain_wrapper_passes(tmp_path, mutant, t
         (Capability.ENCRYPTION, "test_the_keys_in_use_come_back"),
         (Capability.ENCRYPTION, "test_every_text_is_rewritten"),
         (Capability.CACHE, "test_entries_come_back_by_name"),
+        (Capability.IN_ORDER, "test_the_fields_of_the_order_come_back"),
     ],
 )
 async def test_a_part_is_skipped_without_its_capability(tmp_path, capability, test):

@@ -50,6 +50,8 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "heldSpawns",
             "runsOnce",
             "isReplacing",
+            "inOrder",
+            "reachedFront",
         ),
     }
 
@@ -83,6 +85,8 @@ def test_the_full_record_has_no_default():
         "held_spawns",
         "runs_once",
         "is_replacing",
+        "in_order",
+        "reached_front",
     ]
 
 

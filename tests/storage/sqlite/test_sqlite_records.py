@@ -32,6 +32,7 @@ FULL = full_task(
     call_form=("", "ü", "**options"),
     **dict.fromkeys(["is_input", "inherits_group", "has_turn_time", "held_with_owner", "runs_once"], True),
     is_replacing=True,
+    in_order=True,
     **dict.fromkeys(["turn", "behind", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
     payload_facts='{".ü":{"unset":["a"]}}',
     result_facts='{"makers":["load"]}',
@@ -50,7 +51,9 @@ async def test_every_field_comes_back(path, name):
     """S1.2: each field survives on its own, by save and by update, and goes back to its default."""
     alias = next(field.alias for field in attrs.fields(StoredTask) if field.name == name)
     plain = task("full")
-    changed = plain if name == "id" else attrs.evolve(plain, **{alias: getattr(FULL, name)})
+    # `FULL` has a deduplication key, which no task at the front has.
+    value = name == "reached_front" or getattr(FULL, name)
+    changed = plain if name == "id" else attrs.evolve(plain, **{alias: value})
     assert name == "id" or getattr(changed, name) != getattr(plain, name), "give it a value in FULL"
     async with SqliteQueueStorage(path, synchronous="NORMAL") as storage:
         await storage.save(changed)

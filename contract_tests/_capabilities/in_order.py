@@ -1,0 +1,66 @@
+"""`Capability.IN_ORDER`: the records of tasks that keep their group's order (C21)."""
+
+from __future__ import annotations
+
+import attrs
+import pytest
+
+from contract_tests import _compat
+from contract_tests._base import ContractBase, OpenStorage, fill, in_status, make_task, needs
+from contract_tests._methods.records import assert_same_list
+from durable_queue import QueueStorage, TaskStatus, Update
+from durable_queue.storage import Capability, Preconditions, WriteConflictError, indexed_key
+
+_IN_LINE = in_status(TaskStatus.WAITING, group="g", in_order=True)
+_FRONT = attrs.evolve(_IN_LINE, reached_front=True)
+
+
+def _needs_order(storage: QueueStorage) -> None:
+    needs(storage, Capability.IN_ORDER)
+    _compat.needs_declared(storage, Capability.IN_ORDER)
+
+
+class InOrderArea(ContractBase):
+    @pytest.mark.asyncio
+    async def test_the_fields_of_the_order_come_back(self, open_storage: OpenStorage) -> None:
+        """C21.1: also after an update that changes nothing else, or that removes a dependency."""
+        behind = attrs.evolve(_IN_LINE, depends_on=("other",), behind=frozenset({"other"}))
+        ending = attrs.evolve(_FRONT, depends_on=("other",), outlasts=frozenset({"other"}))
+        async with open_storage() as storage:
+            _needs_order(storage)
+            await fill(storage, make_task("other"), behind)
+            assert_same_list(await storage.get_by_group("g"), [behind])
+            for task in _IN_LINE, _FRONT, behind, ending:
+                await storage.apply([Update(task)])
+                assert_same_list(await storage.get_by_group("g"), [task])
+                assert len(await storage.get_waiting_dependents("other")) == len(task.depends_on)
+        if self.durable:
+            async with open_storage() as storage:
+                assert_same_list(await storage.get_by_group("g"), [ending])
+
+    @pytest.mark.asyncio
+    async def test_the_front_holds_its_indexed_key(self, open_storage: OpenStorage) -> None:
+        """C21.2: for a search and for preconditions, and only while it is active and at the front."""
+        key = str(indexed_key(_FRONT))
+        async with open_storage() as storage:
+            _needs_order(storage)
+            await fill(storage, _IN_LINE)
+            for task in _FRONT, _IN_LINE, attrs.evolve(_FRONT, status=TaskStatus.FAILED), _FRONT:
+                await storage.apply([Update(task)])
+                found = await storage.find_active_by_deduplication_key(key)
+                assert found == (task if task is _FRONT else None)
+            with pytest.raises(WriteConflictError):
+                await storage.apply([Update(_FRONT, preconditions=Preconditions(holders={key: []}))])
+
+    @pytest.mark.asyncio
+    async def test_a_waiting_task_without_dependencies_is_named(self, open_storage: OpenStorage) -> None:
+        """C21.3: whether another connection has inserted it before the consumer began, or afterwards."""
+        if not self.claims_whole_store:
+            pytest.skip("this store may not open twice at once: claims_whole_store is not set")
+        async with open_storage() as consumer, open_storage() as other:
+            _needs_order(consumer)
+            await fill(other, _IN_LINE)
+            await consumer.acquire_consumer()
+            assert await consumer.changes_elsewhere() == [_IN_LINE.id]
+            await fill(other, attrs.evolve(_IN_LINE, id="later"))
+            assert await consumer.changes_elsewhere() == ["later"]
