@@ -60,7 +60,8 @@ class ExplanationReason:
         kind: what it is.
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
             `DEPENDENCY`, why a ready task waits: ``"failed_work"`` or ``"retried_dependency"``,
-            ``"earlier_run"``, or ``"last_run"``.
+            ``"earlier_run"``, or ``"last_run"``. It is ``"in_order"`` if `task_ids` begins with the first task in the
+            order of the group.
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
@@ -137,11 +138,12 @@ class Explanation:
         cancelled_with_owner: whether it was cancelled, or asked to stop, only in that way.
         outlasts_tree: whether it is blocked, and keeps its deduplication key only until its tree has ended.
         dropped_start: the planned start of a task that the calls in `retries` make due at once; None without one.
-        outdated_by: the id of a newer call with `replace=True`, if this task or its cause has ended and is outdated by
-            that call; otherwise None. No retry is advised then.
+        outdated_by: the id of a newer call with `replace` or `in_order`, if this task or its cause has ended and is
+            outdated by that call; otherwise None. No retry is advised then.
+        in_order: whether the task has `in_order`. If it is outdated, whether the newer call has.
         short: a text of at most 40 characters for a label, without ids, such as "Failed" or "Retrying in 8 s". Behind
-            an older task of its key, it says what that task waits for. Empty in a pickle of an earlier release.
-            Not compared.
+            an older task of its key or its order, it says what that task waits for. Empty in a pickle of an earlier
+            release. Not compared.
     """
 
     # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
@@ -174,6 +176,7 @@ class Explanation:
     dropped_start: datetime | None = None
     outdated_by: str | None = None
     short: str = attrs.field(default="", eq=False, repr=False)
+    in_order: bool = False
 
     __getstate__ = state_of
     __setstate__ = unpickle

@@ -563,6 +563,9 @@ class DurableQueue:
                 * ``on_dependency_failure=DependencyFailurePolicy.CANCEL``: what happens if one of those tasks does not
                   complete. This task is cancelled, fails (`FAIL`), or runs anyway (`RUN`).
                 * ``group=None``: a name by which you can list, wait for and cancel several tasks together.
+                * ``in_order=False``: with True, the task starts only when the earlier tasks of its `group` that have
+                  this option have ended, with their retries and children. It then runs even if they have failed. It
+                  cannot have a `deduplication_key`, take outputs, or be an input or a child.
                 * ``name=None``: a label for people, which is cut at 200 characters. It need not be unique. The library
                   never logs it.
                 * ``retry_policy=None``: a `RetryPolicy` for this task alone. By default the task has that of its
@@ -590,7 +593,7 @@ class DurableQueue:
             UnknownTaskTypeError: the function or class is not registered.
             PayloadError: the arguments cannot be stored as JSON, or would not come back equal.
             NotImplementedError: the task uses `Call.output_or` or has metadata, and the storage lacks that
-                `Capability`. `replace` needs `Capability.STEPS`.
+                `Capability`. `replace` needs `Capability.STEPS`, and `in_order` needs `Capability.IN_ORDER`.
             TaskNotFoundError: a dependency is not stored.
             TaskStateError: with `replace`, another function has the key and is not being cancelled. Or the task that
                 would be replaced takes outputs or has `depends_on`.
@@ -1114,7 +1117,7 @@ class DurableQueue:
         attempt stops waiting.
 
         The task loses the deadline that `expires_in` or `expires_at` has set. The log warns if the task is outdated by
-        a newer call with `replace=True`.
+        a newer call with `replace=True`. A task with `in_order` keeps its place.
 
         A task that has never started keeps its `delay` or `run_at`. There is one exception: the task with this id
         starts at once if it was cancelled by its id or by its group, unless a dependency had cancelled it before.
@@ -1137,7 +1140,8 @@ class DurableQueue:
             TaskNotFoundError: no task with this id is stored.
             TaskStateError: the task cannot be retried, and nothing has changed. Either the task is not failed,
                 cancelled or waiting for a retry. Or an active task has the key of a task that would be retried. Or a
-                dependency did not complete, which with `causes` matters only if the dependency was deleted.
+                dependency did not complete, which with `causes` matters only if the dependency was deleted. Or a task
+                with `in_order`, or one of its children, would run out of order.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.methods.operations import Retry
@@ -1157,8 +1161,8 @@ class DurableQueue:
 
         The call first waits for running tasks of the group that were asked to stop. Then it retries the tasks together,
         with the dependents outside the group that ended because of them. It skips a task if an active task has its key,
-        if one of its dependencies did not complete, or if it is outdated by a newer call with `replace=True`. A task
-        that has never started keeps its `delay` or `run_at`.
+        if one of its dependencies did not complete, or if it is outdated by a newer call with `replace` or `in_order`.
+        A task that has never started keeps its `delay` or `run_at`.
 
         Args:
             group: the name of the group.
@@ -1171,6 +1175,7 @@ class DurableQueue:
         Raises:
             QueueStateError: the call comes from a task of this queue. Or a task of the group was asked to stop, and
                 this queue is not started.
+            TaskStateError: the children of a task with `in_order` would run out of order. Nothing has changed.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.methods.operations import RetryGroup
@@ -1198,7 +1203,7 @@ class DurableQueue:
         Returns:
             How many tasks were retried. With `reason`, the result also says which tasks were skipped and why. A task is
             skipped if an active task has its key, if a dependency did not complete, or if it is outdated by a newer
-            call with `replace=True`.
+            call with `replace` or `in_order`.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
@@ -1318,7 +1323,8 @@ class DurableQueue:
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
-            TaskStateError: the task has not ended, or another task waits for it or takes its output.
+            TaskStateError: the task has not ended, or another task waits for it or takes its output. Or it has
+                `in_order`, and is the first completed task after a failed or cancelled one.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         from durable_queue._engine.methods.operations import DeleteTask
@@ -1333,6 +1339,8 @@ class DurableQueue:
         older_than: Duration | datetime | None = None,
     ) -> int:
         """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
+
+        With `in_order`, the first completed task after a failed or cancelled one stays as long as that one does.
 
         Args:
             statuses: the statuses of the tasks to delete: completed, failed or cancelled.

@@ -13,12 +13,13 @@ from durable_queue._core.claims import MAX_SKIPPED
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
 from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
+from durable_queue._core.ordering import first_in_line, is_in_line
 from durable_queue._core.precedence import Ahead, may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.repairs import dropped_start_of, repair_of
 from durable_queue._core.sentences import record_fields, render, render_group, render_state
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._core.transitions import is_parked_parent
+from durable_queue._core.transitions import is_parked_parent, unblock
 from durable_queue.clock import EPOCH
 from durable_queue.errors import CorruptRecordError
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
@@ -106,6 +107,8 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     repair = await repair_of(tx, task)
     dropped_start = await dropped_start_of(tx, repair.retries)
     explained = attrs.evolve(explained, steps=tuple(steps), dropped_start=dropped_start, **repair._asdict())
+    if repair.outdated_by and (newer := await _get_readable(tx, repair.outdated_by)):
+        explained = attrs.evolve(explained, in_order=newer.in_order)
     return attrs.evolve(explained, sentence=render(explained))
 
 
@@ -154,6 +157,8 @@ async def _explain(tx: Transaction, task: StoredTask, situation: Situation) -> E
             path = attrs.evolve(
                 path, is_for_turn=first in task.added_dependencies, is_for_output=first in task.output_ids
             )
+        if await first_in_line(tx, task):
+            path = attrs.evolve(path, name="in_order", is_for_turn=True)
         reasons = [path, *reasons[1:]]
     elif reasons and reasons[0].task_ids:
         cause = await _get_readable(tx, reasons[0].task_ids[-1])
@@ -185,6 +190,9 @@ def _explanation(
 async def _reasons_with_position(
     tx: Transaction, task: StoredTask, situation: Situation
 ) -> list[ExplanationReason]:
+    if is_in_line(task) and not await first_in_line(tx, task) and not (await _some_active(tx, task))[1]:
+        # It is ready as soon as a consumer has seen it.
+        task = unblock(task, tx.now)
     reasons = (
         _terminal_reasons(task)
         if task.status.is_terminal
@@ -353,7 +361,11 @@ async def _find_bottleneck(tx: Transaction, task: StoredTask) -> tuple[Explanati
     count: int | None = None
     current, seen = task, {task.id}
     while current.status is TaskStatus.WAITING and len(path) < MAX_DEPTH:
-        states, active = await _some_active(tx, current)
+        if first := await first_in_line(tx, current):
+            # The tasks between the two wait for the same thing, and there may be thousands.
+            states, active = {first.id: state_of(first.id, first)}, [first.id]
+        else:
+            states, active = await _some_active(tx, current)
         readable = [task_id for task_id in active if states[task_id].is_readable]
         if current is task and len(task.depends_on) <= MAX_COUNTED:
             count = len(active)

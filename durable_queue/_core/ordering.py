@@ -84,7 +84,9 @@ async def ahead_of(tx: Transaction, task: StoredTask) -> StoredTask | None:
 
 
 async def first_in_line(tx: Transaction, task: StoredTask) -> StoredTask | None:
-    """Return the task that holds up a waiting one: the front, or else the first that waits. None if that is itself."""
+    """Return the front that holds up a task, or else the first task in line. None if the order is not in its way."""
+    if not is_in_line(task):
+        return None
     first = await _other_front(tx, task) or await _find_stored(tx, task.group, {WAITING}, after=None)
     return None if first is None or first.id == task.id else first
 

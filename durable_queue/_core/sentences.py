@@ -35,6 +35,7 @@ _TASKS_AHEAD = {
     "retried_dependency": "a dependency that was retried",
     "earlier_run": "an earlier run of its schedule",
     "last_run": "another task that has its last run after interruptions",
+    "in_order": "the first task in the order of its group",
 }
 
 _MEMBER_LABELS = {
@@ -102,6 +103,7 @@ def record_fields(task: StoredTask) -> dict[str, Any]:
         "held_with_owner": task.held_with_owner,
         "cancelled_with_owner": task.cancelled_with_parent,
         "outlasts_tree": bool(task.outlasts),
+        "in_order": task.in_order,
     }
 
 
@@ -224,6 +226,8 @@ def _steps_sentence(names: Sequence[str]) -> str:
 def _retry_sentence(task: Explanation, style: Style) -> str:
     if task.outdated_by:
         newer = _name(task.outdated_by, None, style)
+        if task.in_order:
+            return f"That work is outdated, because {newer} comes later in the order of the group and has passed it."
         return f"That work is outdated, because {newer} has a newer call with the same deduplication key."
     if task.fresh_retry:
         name = "it" if task.fresh_retry == task.task_id else _name(task.fresh_retry, None, style)
@@ -283,7 +287,7 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
     """Return the phrase for one reason of an active task."""
     since, until = _time(reason.since, style), _time(reason.until, style)
     match reason.kind:
-        case ReasonKind.DEPENDENCY if task.outlasts_tree:
+        case ReasonKind.DEPENDENCY if task.outlasts_tree and not task.in_order:
             waits = _dependency_phrase(task, reason, style)
             return f"is blocked by a task that did not complete, and keeps its deduplication key while it {waits}"
         case ReasonKind.DEPENDENCY:

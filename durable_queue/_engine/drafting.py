@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
 from os import urandom
+from types import NoneType
 from typing import Any
 
 import attrs
@@ -20,7 +21,7 @@ from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.hooks import Enqueueing, Hooks
-from durable_queue._engine.notices import outputs_bypass_wrapper
+from durable_queue._engine.notices import cache_skips_effect, outputs_bypass_wrapper
 from durable_queue._engine.registry.arguments import arguments_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
@@ -301,6 +302,8 @@ def _check_in_order(node: Node, task_type: TaskType, *, takes_outputs: bool) -> 
         )
     if node.options.get("group") is None or node.inherits_group:
         raise ValueError("in_order needs a group whose order the task keeps; pass group= in the same call")
+    if task_type.cache and task_type.returns is NoneType:
+        task_type.notices.warn(cache_skips_effect("in_order"))
 
 
 def _which_call(call: Any, tasks: Sequence[object]) -> str:

@@ -266,11 +266,14 @@ def earlier_call_goes_on(task_id: str) -> Notice:
     )
 
 
-REPLACING_CALL_IS_CACHED = Notice(
-    "cached replace",
-    "{} is cached and is enqueued with replace=True, so after the calls A, B and A the cache skips the last, and the "
-    "effect of B stays; do not cache this function",
-)
+def cache_skips_effect(option: str) -> Notice:
+    """For a cached function that returns None, and is enqueued with `replace` or `in_order`."""
+    return Notice(
+        "cached effect",
+        f"{{}} is cached and is enqueued with {option}=True, so after the calls A, B and A the cache skips the last, "
+        "and the effect of B stays; do not cache this function",
+    )
+
 
 REENCRYPT_FORGETS_CALLS = Notice(
     "reencrypt",

@@ -345,6 +345,10 @@ class _Examiner:
         if explanation.status is TaskStatus.COMPLETED:
             return finding
         advice = await advise(self.store.queue, task, explanation)
+        if advice.is_outdated and explanation.in_order:
+            finding.add("Have the program enqueue the call again if it is still wanted.")
+            finding.is_stuck = True
+            return finding
         if explanation.status.is_terminal:
             await self._describe_repair(finding, advice)
             return finding
@@ -366,7 +370,7 @@ class _Examiner:
                 "To start that attempt now" if ReasonKind.RETRY in _kinds(root) else "To go on now"
             )
             finding.command = await self._command_for(advice.retry)
-        elif explanation.cause and root.status is TaskStatus.WAITING and not texts:
+        elif explanation.cause and _waits_for_dependencies(root) and not texts:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
             finding.command = self.store.command("why")
         return finding
@@ -446,6 +450,10 @@ class _Examiner:
             finding.command, finding.purpose = command, "To go on"
         else:
             finding.add(_START)
+
+
+def _waits_for_dependencies(explanation: Explanation) -> bool:
+    return explanation.status is TaskStatus.WAITING and ReasonKind.DEPENDENCY in _kinds(explanation)
 
 
 def _kinds(explanation: Explanation) -> set[ReasonKind]:

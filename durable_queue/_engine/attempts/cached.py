@@ -17,7 +17,7 @@ from durable_queue._engine.caching.by_value import IdentifiedCall, add_entry, id
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
-from durable_queue._engine.notices import REPLACING_CALL_IS_CACHED
+from durable_queue._engine.notices import cache_skips_effect
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.templates import Results
 from durable_queue.outcomes import Completed, Outcome, Requeued
@@ -62,8 +62,12 @@ class CachedAttempt:
             return Requeued(has_started=False)
         if isinstance(found := await self._cache.look_up(call), Completed):
             # The enqueue can warn only of a function that is annotated to return None.
-            if task.is_replacing and found.result_text is None and task_type.returns is Any:
-                task_type.notices.warn(REPLACING_CALL_IS_CACHED)
+            if (
+                (task.is_replacing or task.in_order)
+                and found.result_text is None
+                and task_type.returns is Any
+            ):
+                task_type.notices.warn(cache_skips_effect("in_order" if task.in_order else "replace"))
             return found
         self.miss = found
         return None

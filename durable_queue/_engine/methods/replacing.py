@@ -11,7 +11,7 @@ from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue._engine.methods.enqueue import ids_of
 from durable_queue._engine.methods.operations import Replace
-from durable_queue._engine.notices import REPLACING_CALL_IS_CACHED
+from durable_queue._engine.notices import cache_skips_effect
 from durable_queue._util.checks import check_optional_delay
 
 
@@ -30,7 +30,7 @@ async def replace(
         _check(draft)
         task_type = drafter.registry.types[draft.record.type]
         if task_type.cache and task_type.returns is NoneType:
-            task_type.notices.warn(REPLACING_CALL_IS_CACHED)
+            task_type.notices.warn(cache_skips_effect("replace"))
         call = changed(draft.record, created_at=drafter.created_at(now))
         task_id = await dispatcher.call(Replace(call, max_delay), check_open)
         enqueueing.ids = [task_id]

@@ -1,0 +1,44 @@
+"""What the commands say about tasks with `in_order`."""
+
+import pytest
+
+from tests.command.operate.support import states, store, task
+
+pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("folder")]
+
+
+def store_line(**statuses):
+    store(*(task(name, status, group="g", in_order=True) for name, status in statuses.items()))
+
+
+def test_a_retry_of_many_keeps_the_order(cli):
+    """S32.5."""
+    store_line(old="failed", done="completed", one="failed", two="failed")
+
+    said = cli("retry q.db --failed")
+
+    assert (said.status, said.err) == (0, "")
+    assert said.out.startswith("skipping 1 outdated task")
+    assert states() == {"old": "failed", "done": "completed", "one": "pending", "two": "waiting"}
+
+
+def test_why_advises_no_retry_of_a_task_that_was_passed(cli):
+    """S32.5."""
+    store_line(old="failed", done="completed")
+
+    said = " ".join(cli("why q.db old").out.split())
+
+    assert "outdated, because done comes later in the order" in said
+    assert said.endswith("enqueue the call again if it is still wanted.")
+    assert "in_order" in cli("retry q.db old").err
+    assert cli("why q.db").status == 0
+
+
+def test_why_names_the_first_task_and_its_hold(cli):
+    """S32.8."""
+    store_line(one="waiting", two="waiting", three="waiting")
+    assert "its group: one, which is ready" in " ".join(cli("why q.db three").out.split())
+
+    cli("hold q.db one")
+
+    assert cli("why q.db three").advice == "release q.db one"

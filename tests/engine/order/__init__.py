@@ -1,0 +1,1 @@
+"""Tasks with `in_order`."""

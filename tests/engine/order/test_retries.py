@@ -1,0 +1,126 @@
+"""A retry by hand never puts an old change over a newer one."""
+
+import pytest
+
+from durable_queue import DeadReason, TaskStateError
+from durable_queue.testing import advance
+from tests.engine.common import DAY, HOUR, atomic_only, statuses
+
+pytestmark = atomic_only
+
+
+async def assert_refused(queue, call, words):
+    before = await queue.get_tasks()
+    with pytest.raises(TaskStateError, match=words) as caught:
+        await call
+    assert "in_order" in str(caught.value)
+    assert await queue.get_tasks() == before
+
+
+async def test_a_retried_change_keeps_its_place(outbox, clock):
+    """S32.5."""
+    ids = [await outbox.add("a", delay=HOUR), await outbox.add("b"), await outbox.add("c")]
+    await outbox.queue.cancel(ids[1])
+    await outbox.queue.retry(ids[1])
+    assert await outbox.sent() == ""
+
+    clock.advance(HOUR)
+
+    assert await outbox.sent() == "abc"
+
+
+@pytest.mark.parametrize(("delay", "words"), [(0, "has completed"), (HOUR, "is at the front")])
+async def test_a_change_that_was_passed_is_not_retried(outbox, delay, words):
+    """S32.5."""
+    [old] = await outbox.run("a", failing="a")
+    new = await outbox.add("b", delay=delay)
+    await outbox.queue.drain()
+
+    await assert_refused(outbox.queue, outbox.queue.retry(old), words)
+
+    explanation = await outbox.queue.explain(old)
+    assert (explanation.outdated_by, explanation.retries) == (new, ())
+    assert "later in the order" in explanation.sentence
+
+
+@pytest.mark.parametrize("way", ["retry_group", "replay"])
+async def test_a_retry_of_many_skips_what_was_passed(outbox, way):
+    """S32.5: the children of such a task are skipped too."""
+    await outbox.run(outbox.send_all.bind(["p"]), *"abcd", failing="pacd")
+
+    await (
+        outbox.queue.replay(reason=DeadReason.ATTEMPTS)
+        if way == "replay"
+        else outbox.queue.retry_group("item")
+    )
+
+    assert await outbox.sent() == "pabcdcd"
+
+
+async def test_a_parent_is_retried_only_in_its_turn(outbox):
+    """S32.6."""
+    queue = outbox.queue
+    first, parent, _ = await outbox.run("a", outbox.send_all.bind(["b"]), "c", failing="abc")
+    [child] = (await queue.get_task(parent)).output_ids
+    for _ in range(2):
+        await assert_refused(queue, queue.retry(child), "cannot be retried alone")
+    await assert_refused(queue, queue.retry_group("item"), "while the earlier task")
+    await queue.pause()
+    await queue.retry(first)
+    await assert_refused(queue, queue.retry(parent), "while the earlier task")
+    await queue.resume()
+    await queue.drain()
+
+    await queue.retry_group("item")
+
+    assert await outbox.sent() == "abcabc"
+
+
+async def test_a_fresh_retry_of_a_parent_waits_in_line(outbox):
+    """S32.5."""
+    ids = await outbox.run("a", outbox.send_all.bind(["b"]), failing="ab")
+    await outbox.queue.pause()
+    await outbox.queue.retry(ids[0])
+
+    await outbox.queue.retry(ids[1], fresh=True)
+
+    assert await statuses(outbox.queue, ids) == ["pending", "waiting"]
+    await outbox.queue.resume()
+    assert await outbox.sent() == "abab"
+
+
+async def test_a_child_is_retried_only_while_its_parent_is_active(outbox):
+    """S32.6."""
+    queue, go_on, outbox.failing = outbox.queue, outbox.stall("a"), {"b"}
+    await outbox.add(outbox.send_all.bind(["a", "b"]))
+    await outbox.began["b"].wait()
+    [child] = [one.id for one in await queue.get_tasks() if one.payload == {"text": "b"}]
+    await queue.wait(child)
+
+    await queue.wait(await queue.retry(child))
+
+    go_on.set()
+    assert await outbox.sent() == "abb"
+    await assert_refused(queue, queue.retry(child), "cannot be retried alone")
+
+
+@pytest.mark.parametrize("way", ["purge", "retention"])
+async def test_the_change_that_has_passed_a_dead_letter_is_kept(idle_outbox, clock, way):
+    """S32.7."""
+    outbox = idle_outbox
+    queue = outbox.queue = outbox.make_queue(retention=HOUR)
+    await queue.start()
+
+    async def kept():
+        await (queue.purge() if way == "purge" else advance(queue, clock, DAY / 4))
+        return "".join(one.payload["text"] for one in await queue.get_tasks())
+
+    ids = await outbox.run(*"abcdefgh", failing="bef")
+    assert await kept() == "bcefg"
+    await assert_refused(queue, queue.delete(ids[2]), "delete that task first")
+    await queue.delete(ids[1])
+    await queue.delete(ids[5])
+    assert await kept() == "eg"
+    await assert_refused(queue, queue.retry(ids[4]), "has completed")
+    assert await queue.preview().purge(statuses=["completed", "failed"]) == 2
+    assert await queue.purge(statuses=["completed", "failed"]) == 2
