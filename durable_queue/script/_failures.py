@@ -20,6 +20,9 @@ _ABOUT_EVENT_LOOPS = (
     "Each call of run has its own event loop, and an asyncio object such as a semaphore or a client works in only one "
     "loop. Make a new object before each call of run, or put all the work under one root."
 )
+_ABOUT_ORDER = (
+    "A call with in_order is not repeated once a later one has completed, unless you pass fresh=True."
+)
 _OF_ANOTHER_LOOP = (
     "Event loop is closed",
     "is bound to a different event loop",
@@ -73,6 +76,8 @@ class FailureList:
         cached = filter(self.run.is_cached_by_code, self.run.completed())
         with_results = failed & {task.type for task in cached if task.children is None}
         hints = [_ABOUT_EVENT_LOOPS] if is_about_loop else []
+        if any(task.in_order for task in self.run.uncompleted()):
+            hints.append(_ABOUT_ORDER)
         return [*hints, *map(edit_repeats_calls, sorted(with_results))]
 
 

@@ -84,18 +84,18 @@ async def test_calls_in_one_write_keep_their_order(outbox, clock):
 
 
 async def test_the_order_outlives_a_crash_and_a_clock_that_is_set_back(outbox, storage):
-    """S32.1: the cancel makes the last task look for its place."""
+    """S32.1: the cancel makes the next task look for its place."""
     await outbox.queue.pause()
     ids = [await outbox.add(text) for text in "abx"]
     await outbox.queue.stop()
     await leave_running(storage, ids[0])
     outbox.queue = outbox.make_queue(clock=FakeQueueClock(FAKE_START - HOUR))
-    await outbox.add("c")
+    await asyncio.gather(*map(outbox.add, "cdefgh"))
     await outbox.queue.cancel(ids[2])
 
     await outbox.queue.start()
 
-    assert await outbox.sent() == "abc"
+    assert await outbox.sent() == "abcdefgh"
 
 
 async def test_two_enqueues_that_find_an_empty_group_run_one_at_a_time(idle_outbox, storage):

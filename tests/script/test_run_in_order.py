@@ -1,0 +1,29 @@
+"""A run that goes on keeps the order of the tasks that it has spawned with `in_order`."""
+
+import pytest
+
+from durable_queue import TaskContext, TaskFailedError, run, task
+
+pytestmark = pytest.mark.medium
+
+
+def test_the_next_run_repeats_only_the_calls_that_were_not_passed(tmp_path):
+    """S32.5."""
+    calls = []
+
+    @task
+    def send(text: str) -> None:
+        calls.append(text)
+        if text != "b" and calls.count(text) == 1:
+            raise OSError(text)
+
+    @task
+    def main() -> None:
+        for text in "abcd":
+            TaskContext.current().spawn(send.bind(text), group="item", in_order=True)
+
+    for _ in range(2):
+        with pytest.raises(TaskFailedError, match="with in_order is not repeated"):
+            run(main.bind(), tmp_path / "run.db", tasks=[main, send])
+
+    assert "".join(calls) == "abcdcd"
