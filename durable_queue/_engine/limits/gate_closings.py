@@ -39,6 +39,11 @@ class GateClosings:
         if self.counts[gate][task.id] >= OFTEN and gate not in self._warned:
             self.suspects[gate] = task
 
+    def clear(self) -> None:
+        """Forget all tasks, because another queue may end them."""
+        self.counts.clear()
+        self.suspects.clear()
+
     def observe(self, tx: Transaction) -> None:
         """Forget the tasks that a stored transaction has ended."""
         for task_id, task in tx.records.items():

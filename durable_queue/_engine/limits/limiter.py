@@ -373,7 +373,7 @@ class Limiter:
     def stop(self) -> None:
         """Stop watching the gates, and cancel the timer."""
         self._is_watching = False
-        self.closings.counts.clear()
+        self.closings.clear()
         self.handed_off.clear()
         self.hand_offs.clear()
         self._hand_offs_by_id.clear()

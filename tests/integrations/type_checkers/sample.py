@@ -1,5 +1,6 @@
 """Checked, never run. The lines that end in ``# error`` must be rejected, and no others."""
 
+import math
 import sqlite3
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -307,6 +308,11 @@ def scripts(urls: list[str]) -> None:
     assert_type(run([fetch.bind(url) for url in urls], "run.db"), list[Page])
     assert_type(run([fetch.bind(url).output_or(None) for url in urls], "run.db"), list[Page | None])
     run(crawl, "run.db")  # error
+
+
+def endless_retries() -> None:
+    task(retries=math.inf)
+    assert_type(RetryPolicy.fixed(max_attempts=math.inf, delay=1).max_attempts, int)
 
 
 class DjangoTask:

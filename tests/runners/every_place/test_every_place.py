@@ -138,6 +138,24 @@ def test_defer_on_closes_its_gate_and_costs_no_attempt(place):
     assert not place.gate.is_open
 
 
+@pytest.mark.parametrize(
+    ("options", "remarks"),
+    [
+        ({"retries": 1, "retry_if": lambda _: False}, ["retry_if has refused a retry"]),
+        ({"defer_on": {KeyError: "shop"}}, ["defer_on has not matched this error"]),
+        ({"retries": 0, "retry_if": lambda _: False}, []),
+    ],
+)
+def test_the_log_names_the_option_that_has_let_a_task_fail(place, caplog, options, remarks):
+    """S5.2, S14.6."""
+    place.gate.open()
+    place.register(**options)
+    task = place.run(cases.throw, "refused")
+
+    [line] = until(lambda: [line for line in caplog.messages if task.id in line])
+    assert line.split("; ")[1:] == remarks
+
+
 def test_each_attempt_has_its_own_context_variables(place):
     """S5.13."""
     for _ in range(4):
