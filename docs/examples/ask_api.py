@@ -12,7 +12,7 @@ from pathlib import Path
 
 import httpx
 
-from durable_queue import PollingGate, RateLimit, run, task
+from durable_queue import PollingGate, RateLimit, TaskContext, run, task
 
 MODEL = "small"
 PROMPT = "Is this review positive or negative? {text}"
@@ -30,7 +30,7 @@ class ThrottledError(Exception):
 def is_temporary(error: BaseException) -> bool:
     """Return whether another attempt may succeed."""
     if isinstance(error, httpx.HTTPStatusError):
-        return error.response.is_server_error
+        return error.response.is_server_error or error.response.status_code == 429
     return isinstance(error, httpx.TransportError)
 
 
@@ -51,7 +51,8 @@ def ask(text: str) -> dict[str, str]:
     if response.status_code == 429:
         seconds = response.headers.get("Retry-After", "")
         paused_until = max(paused_until, time.monotonic() + (int(seconds) if seconds.isdigit() else 30))
-        raise ThrottledError
+        if TaskContext.current().record.last_failure is None:  # a later 429 uses up a retry
+            raise ThrottledError
     if response.status_code in (400, 413, 422):  # the API will never accept this row
         return {"error": f"{response.status_code} {response.text}"}
     return {"answer": response.raise_for_status().json()["answer"]}

@@ -179,6 +179,18 @@ def test_retry_after_pauses_all_calls(desk):
     assert desk.api.texts() == sorted(TEXTS[:SLOTS] + TEXTS[:20])
 
 
+def test_the_tool_ends_although_some_rows_are_always_throttled(desk):
+    """S5.2, S14.5: those rows are enough to take every slot."""
+    desk.save(TEXTS[:10])
+    desk.edit("retries=3", "retries=3, retry_delay=lambda _: 0")
+    desk.edit("every=0.5", "every=0.01")
+    desk.api.faults = {text: [(429, {"Retry-After": "0"})] * 20 for text in TEXTS[:SLOTS]}
+    with desk.started() as process:
+        desk.finish(process, errors=dict.fromkeys(TEXTS[:SLOTS], "no answer yet, run again"))
+
+    assert desk.api.texts() == sorted(TEXTS[:SLOTS] * 4 + TEXTS[:10])
+
+
 def test_a_refusal_is_remembered_and_any_other_failure_is_not(desk):
     """S29.7, S30.2, S30.6: only the temporary faults are retried within a run."""
     refused, busy, dropped, unexpected, plain = texts = TEXTS[:5]

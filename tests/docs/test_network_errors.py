@@ -1,0 +1,77 @@
+"""The classes of errors that the manual names, against real HTTP clients."""
+
+import ast
+import re
+import socket
+import urllib.error
+from pkgutil import resolve_name
+
+import pytest
+
+from durable_queue import BlockingQueue, FakeQueueClock, ManualGate, MemoryQueueStorage, TaskStatus, task
+from tests.docs.pages import PAGES, ROOT, blocks
+
+pytestmark = pytest.mark.integration
+
+GUIDE = ROOT / "docs" / "how-to" / "when-tasks-fail.md"
+EXAMPLES = ROOT / "docs" / "examples"
+CLIENTS = {"urllib": "urllib.request.urlopen", "requests": "requests.get", "httpx": "httpx.get"}
+
+
+@pytest.fixture(params=["refusing", "silent"])
+def url(request, monkeypatch):
+    monkeypatch.setenv("no_proxy", "*")
+    with socket.socket() as server:
+        server.bind(("127.0.0.1", 0))
+        if request.param == "silent":
+            server.listen()
+        yield f"http://127.0.0.1:{server.getsockname()[1]}/"
+
+
+def status_after_one_attempt(client, url, **options):
+    get = resolve_name(CLIENTS[client])
+
+    @task(**options)
+    def fetch() -> None:
+        get(url, timeout=0.02)
+
+    gates = {"network": ManualGate()}
+    with BlockingQueue(MemoryQueueStorage(), tasks=[fetch], gates=gates, clock=FakeQueueClock()) as queue:
+        task_id = queue.enqueue(fetch.bind())
+        queue.drain()
+        return queue.get_task(task_id).status
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_the_classes_of_the_table_match_a_server_that_is_away(client, url):
+    """S14.6."""
+    [cell] = re.findall(rf"^\| {client} \|(.*?)\|", GUIDE.read_text("utf-8"), re.MULTILINE)
+    names = [name if "." in name else f"builtins.{name}" for name in re.findall(r"`(.*?)`", cell)]
+    defer_on = dict.fromkeys(map(resolve_name, names), "network")
+
+    assert status_after_one_attempt(client, url, defer_on=defer_on) is TaskStatus.PENDING
+    assert status_after_one_attempt(client, url, defer_on={ConnectionError: "network"}) is TaskStatus.FAILED
+
+
+@pytest.mark.parametrize(
+    ("file", "client"),
+    [(GUIDE, "urllib"), (EXAMPLES / "upload_folder.py", "urllib"), (EXAMPLES / "ask_api.py", "httpx")],
+)
+def test_the_samples_retry_when_the_server_is_away(file, client, url):
+    """S5.2."""
+    source = file.read_text("utf-8")
+    if file is GUIDE:
+        [source] = [block.code for block in blocks(file) if "def is_temporary" in block.code]
+    [function] = [node for node in ast.parse(source).body if getattr(node, "name", "") == "is_temporary"]
+    names = {"HTTPError": urllib.error.HTTPError, "httpx": resolve_name("httpx")}
+    exec(ast.unparse(function), names)
+
+    status = status_after_one_attempt(client, url, retries=1, retry_if=names["is_temporary"])
+    assert status is TaskStatus.RETRY_SCHEDULED
+
+
+def test_no_sample_expects_the_builtin_connection_error():
+    mistake = re.compile(r"isinstance\(error, ConnectionError\)|defer_on=\{ConnectionError")
+    files = [*PAGES, *EXAMPLES.glob("*.py"), *(ROOT / "durable_queue").rglob("*.py")]
+
+    assert [file for file in files if mistake.search(file.read_text("utf-8"))] == []
