@@ -339,7 +339,9 @@ def read(row: Row) -> StoredTask:
             fields["depends_on"] = _dependencies(depends_on)
         if on_dependency_failure:
             fields["on_dependency_failure"] = _choice(
-                _POLICIES * 8, on_dependency_failure, "on_dependency_failure"
+                _POLICIES * (8 if fields.get("in_order") else 4),
+                on_dependency_failure,
+                "on_dependency_failure",
             )
         if result is not None:
             fields["result"] = _body(result)
