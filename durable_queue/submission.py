@@ -138,7 +138,8 @@ class Submission(Generic[T]):
     def drafts(self) -> list[StoredTask]:
         """The records that the call would store. Those of the given tasks come first, and then those of their inputs.
 
-        They have their final ids and times. Keys and dependencies have not been looked up yet.
+        They have their final ids and times, except that `in_order` may move `created_at` later. Keys and dependencies
+        have not been looked up yet.
         """
         return [changed(draft.record, created_at=self._created_at) for draft in self._drafts]
 

@@ -119,7 +119,10 @@ class QueueStorage(EarlierNames, ABC):
 
     @abstractmethod
     async def find_active_by_deduplication_key(self, key: str) -> StoredTask | None:
-        """Return the first record, in order, with this key that is pending, waiting, running or retryScheduled."""
+        """Return the first record, in order, with this key that is pending, waiting, running or retryScheduled.
+
+        With `Capability.IN_ORDER`, the key of a record is its `indexed_key`.
+        """
 
     @abstractmethod
     async def get_waiting_dependents(self, task_id: str) -> list[StoredTask]:

@@ -13,14 +13,15 @@ from durable_queue_sqlite import SqliteQueueStorage
 def upload(text: str) -> None: ...
 
 
-def queue_at(address, keys):
+def queue_at(address, keys, **options):
     if address.endswith(".db"):
         storage = SqliteQueueStorage(address)
     else:
         from durable_queue.postgres import PostgresQueueStorage  # noqa: PLC0415 - an optional package
 
         storage = PostgresQueueStorage(address)
-    return BlockingQueue(storage, tasks=[upload], encryption=Keys(keys.split(",")) if keys else None)
+    encryption = Keys(keys.split(",")) if keys else None
+    return BlockingQueue(storage, tasks=[upload], encryption=encryption, **options)
 
 
 if __name__ == "__main__":

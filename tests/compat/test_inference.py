@@ -116,7 +116,13 @@ class WithoutAtomic(MemoryQueueStorage):
 
 
 @pytest.mark.parametrize(
-    "make", [OwnSearch, WithoutChildren, WithoutAtomic, lambda: adapters.JournalledMemory([])]
+    "make",
+    [
+        OwnSearch,
+        WithoutChildren,
+        WithoutAtomic,
+        adapters.subclass(adapters.OverridesApply, MemoryQueueStorage),
+    ],
 )
 async def test_a_subclass_that_could_lose_the_order_refuses_it(make, wrap):
     """C16.1."""

@@ -46,6 +46,25 @@ def test_a_task_is_stored_with_its_transaction_and_keeps_its_id_and_time(project
     assert stored(project) == ["alone", "first", "second"]
 
 
+def test_tasks_with_in_order_line_up_as_they_were_enqueued(project):
+    project.shell("""
+        def append(name):
+            enqueue(tasks.count_users.bind(), name=name, group="item", in_order=True)
+
+        append("first")
+        with transaction.atomic():
+            append("second")
+            with transaction.atomic():
+                append("rolled back")
+                transaction.set_rollback(True)
+            append("third")
+    """)
+
+    first, second, third = records = project.queue.get_tasks()
+    assert [record.name for record in records if record.in_order] == ["first", "second", "third"]
+    assert (second.behind, third.behind) == ({first.id}, {second.id})
+
+
 def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project, database):
     done = project.shell(
         """

@@ -27,6 +27,7 @@ from durable_queue import (
     TaskStateError,
     task,
 )
+from durable_queue.clock import EPOCH
 from durable_queue.encryption import Keys, new_key
 from durable_queue.errors import EncryptionError
 from durable_queue.postgres import PostgresEffects, PostgresEnqueuer
@@ -341,3 +342,19 @@ async def test_a_missing_await_is_named(program, connect):
 
     with pytest.warns(RuntimeWarning, match=r"'PostgresEnqueuer\.enqueue_all' was never awaited"):
         enqueuer.enqueue_all([Work()])
+
+
+async def test_tasks_join_the_end_of_their_group(program, db):
+    """Although the clock of the enqueuer is behind, and later tasks have higher priorities."""
+    calls, order = [], {"group": "it's {100%} ü" * 30, "in_order": True}
+    queue = await program(lambda work, context: calls.append(work.n))
+    await queue.enqueue(Work(1), **order)
+    enqueuer = PostgresEnqueuer(db, await program(clock=FakeQueueClock(EPOCH)))
+
+    await settled(enqueuer.enqueue_all([Work(2), Work(3)], priority=1, **order))
+    last = await settled(enqueuer.enqueue(Work(4), priority=2, **order))
+    await settled(db.commit())
+
+    await queue.start()
+    await queue.result(last, timeout=60)
+    assert calls == [1, 2, 3, 4]

@@ -1,11 +1,13 @@
 """The work of the queue reads a few rows however many are stored, whatever the statistics say (S3.5)."""
 
 import sys
+from itertools import product
 
 import attrs
 import pytest
 
 from durable_queue import Delete, Save, TaskStatus, Update
+from durable_queue.postgres import PostgresEnqueuer
 from durable_queue.postgres._calls import SELF_CONTAINED
 from durable_queue.postgres._link import _PLANNING, Link
 from durable_queue.storage import KnownDependents, Preconditions, StoredStep, TaskFilter
@@ -108,6 +110,43 @@ async def test_no_call_walks_a_backlog(open_postgres, postgres, schema, analyzed
 
     assert min(read["get_ready"], read["claim"]) > 0
     assert {name: rows for name, rows in read.items() if rows > MANY / 4} == {}
+
+
+@pytest.mark.parametrize("analyzed", ["never", "when empty", "when idle", "now"])
+async def test_no_search_in_a_group_walks_it(open_postgres, program, connect, postgres, schema, analyzed):
+    """All members have the same `created_at`. The enqueuer has the planner's default settings."""
+    statuses = [TaskStatus.WAITING, TaskStatus.COMPLETED, TaskStatus.CANCELLED]
+    members = [
+        attrs.evolve(record(n), group="item", created_at=NOW, status=statuses[n % 3])
+        for n in range(1, 3 * MANY)
+    ]
+    read = []
+    async with open_postgres() as storage:
+        postgres.execute(f"ALTER TABLE {schema}.tasks SET (autovacuum_enabled = off)")
+        if analyzed == "when idle":
+            await put(storage, ready(MANY, first=5000, status=TaskStatus.COMPLETED))
+        if analyzed.startswith("when"):
+            postgres.execute(f"VACUUM ANALYZE {schema}.tasks")
+        await put(storage, iter(members))
+        if analyzed == "now":
+            postgres.execute(f"ANALYZE {schema}.tasks")
+
+        connection = storage._opened.connection
+        await connection.run("test", lambda: connection.use(Link.begin))
+        for among, backwards, after in product(
+            [statuses[:1], TaskStatus], [False, True], [None, members[450]]
+        ):
+            wanted = TaskFilter(frozenset(among), group="item")
+            [(before,)] = await connection.query("test", ROWS_READ)
+            await storage.get_matching(wanted, newest_first=backwards, limit=1, after=after)
+            read.append((await connection.query("test", ROWS_READ))[0][0] - before)
+
+    db = await connect()
+    await PostgresEnqueuer(db, await program()).enqueue(Work(), group="item", in_order=True)
+    await db.execute(f"SET search_path = {schema}")
+    read += await (await db.execute(ROWS_READ)).fetchone()
+
+    assert 0 < min(read) <= max(read) < 20, read
 
 
 async def test_the_functions_for_other_connections_bring_their_settings(open_postgres, postgres, schema):

@@ -345,3 +345,20 @@ def test_a_program_without_an_event_loop_gives_its_own_queue(path):
             task_id = SqliteEnqueuer(connection, queue).enqueue(Work(1), delay=SECOND)
 
         assert queue.get_task(task_id).retry_policy == POLICY
+
+
+async def test_tasks_join_the_end_of_their_group(app, queue, storage, clock):
+    """Although the clock of the enqueuer is behind, and later tasks have higher priorities."""
+    calls, order = [], {"group": "item", "in_order": True}
+    queue.register(Work, lambda task, context: calls.append(task.n), replace=True)
+    await queue.enqueue(Work(1), **order)
+    enqueuer = SqliteEnqueuer(app.connection, make_queue(storage, FakeQueueClock(clock.now() - SECOND)))
+
+    await app.order(1)
+    await app.call(enqueuer.enqueue_all, [Work(2), Work(3)], priority=1, **order)
+    await app.call(enqueuer.enqueue, Work(4), priority=2, **order)
+    await app.commit()
+
+    await queue.start()
+    await queue.drain()
+    assert calls == [1, 2, 3, 4]
