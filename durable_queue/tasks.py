@@ -364,6 +364,7 @@ class StoredTask:
         is_replacing: whether its arguments come from a call with `replace=True`.
         in_order: whether it waits for the earlier tasks of its group that have this option too.
         reached_front: whether it has `in_order`, and no earlier task was left to wait for. A retry by hand resets it.
+        has_ordered_owner: whether it was stored as a part of the tree of a task with `in_order`.
 
     Raises:
         ValueError: an id, type, key or group is empty, a count is negative, or the task depends on itself.
@@ -427,6 +428,7 @@ class StoredTask:
     is_replacing: bool = attrs.field(default=False, eq=False)
     in_order: bool = attrs.field(default=False, eq=False)
     reached_front: bool = attrs.field(default=False, eq=False)
+    has_ordered_owner: bool = attrs.field(default=False, eq=False)
 
     def __attrs_post_init__(self) -> None:
         # Every record that is read passes here: the loops over names run only for those that break a rule.
@@ -781,6 +783,7 @@ _OPTIONAL = (
     _Field("is_replacing", "isReplacing", False, Reader.boolean),
     _Field("in_order", "inOrder", False, Reader.boolean),
     _Field("reached_front", "reachedFront", False, Reader.boolean),
+    _Field("has_ordered_owner", "hasOrderedOwner", False, Reader.boolean),
 )
 _optional_values = attrgetter(*(field.name for field in _OPTIONAL))
 

@@ -28,7 +28,8 @@ class InOrderArea(ContractBase):
         ending = attrs.evolve(_FRONT, depends_on=("other",), outlasts=frozenset({"other"}))
         async with open_storage() as storage:
             _needs_order(storage)
-            await fill(storage, make_task("other"), behind)
+            await fill(storage, child := make_task("other", has_ordered_owner=True), behind)
+            assert_same_list(await storage.get_by_status(child.status), [child])
             assert_same_list(await storage.get_by_group("g"), [behind])
             for task in _IN_LINE, _FRONT, behind, ending:
                 await storage.apply([Update(task)])

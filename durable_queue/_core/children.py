@@ -100,6 +100,11 @@ async def conclude_with(
     return conclude(tx, task, outcome, at=at, jitter=jitter, keep_failures=keep_failures)
 
 
+def _with_ordered_owner(draft: Draft) -> Draft:
+    is_in_tree = draft.record.parent_id is not None and draft.record.is_owned
+    return draft._replace(record=changed(draft.record, has_ordered_owner=is_in_tree))
+
+
 async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -> StoredTask:
     """Put the new tasks, and return the record of the task that adds them; it is waiting if it has become a parent."""
     if not tx.storage.keeps_children:
@@ -115,6 +120,8 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
         ]
     if task.held:
         drafts = [one._replace(record=changed(one.record, held=True, held_with_owner=True)) for one in drafts]
+    if task.in_order or task.has_ordered_owner:
+        drafts = list(map(_with_ordered_owner, drafts))
     id_of = await admit(
         tx, drafts, new.created_at, ids_may_repeat=new.ids_may_repeat, outputs=new.outputs, spawner=task
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections import defaultdict
 
+import durable_queue.storage  # noqa: F401 - first, or two threads could wait for each other's import locks
 from durable_queue.storage._ordering import OrderKey, order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 

@@ -5,46 +5,61 @@ This comes at the end of a retry, because the tasks of one retry are not reopene
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Sequence
 
 from durable_queue._core.dependencies import evaluate_waiting, settle
 from durable_queue._core.ordering import ahead_of, is_in_line, passed_among
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.trees import parents_above
 from durable_queue.errors import TaskStateError
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 
-async def rejoin_order(tx: Transaction, mark: int, plain_parents: Container[str] = ()) -> None:
+async def rejoin_order(tx: Transaction, mark: int) -> None:
     """Line up the tasks with `in_order` that were reopened since a mark of the journal.
-
-    `plain_parents` has the ids of parents that need not be read, because no task with `in_order` is at or above them.
 
     Raises:
         TaskStateError: a task or a child would run out of order. The caller has to undo the retry.
     """
-    # The children of such a task have a group too.
-    members = {id_: task for id_, task, _, _ in tx.journal[mark:] if task and task.group is not None}.values()
-    waiting = [task for task in members if is_in_line(task)]
-    parents = [task for task in members if task.in_order and task.children is not None]
+    tasks = {id_: task for id_, task, _, _ in tx.journal[mark:] if task}.values()
+    waiting = [task for task in tasks if is_in_line(task)]
+    parents = [task for task in tasks if task.in_order and task.children is not None]
     for parent in parents:
-        # Its children exist already, and would start at once.
-        if (ahead := await ahead_of(tx, parent)) and order_key(ahead) < order_key(parent):
-            raise TaskStateError(
-                f"task {parent.id!r} has in_order and children, so it cannot be retried while the earlier task "
-                f"{ahead.id!r} of its group is active; retry it by id when that has ended, or with fresh=True"
-            )
+        await _check_first(tx, parent)
     await _check_not_passed(tx, [*waiting, *parents])
-    active = [task for task in members if not task.status.is_terminal]
-    for parent in await parents_above(tx, active, without=plain_parents):
-        if parent.in_order and parent.status.is_terminal:
-            way_out = "enqueue the call again" if parent.status is TaskStatus.COMPLETED else "retry that task"
-            raise TaskStateError(
-                f"a child of task {parent.id!r} cannot be retried alone, because that task has in_order and has "
-                f"ended; {way_out}"
-            )
+    for task in tasks:
+        if task.has_ordered_owner and not task.status.is_terminal:
+            await _check_owner_active(tx, task)
     await settle(tx, await evaluate_waiting(tx, waiting))
+
+
+async def ordered_owner(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Return the task with `in_order` above a child. None if a deletion or a fresh retry has cut the child off."""
+    current: StoredTask | None = task
+    while current is not None and current.parent_id is not None:
+        await tx.keep([current.parent_id])
+        current = (await tx.get_many([current.parent_id])).get(current.parent_id)
+    return current if current is not None and current.in_order else None
+
+
+async def _check_first(tx: Transaction, parent: StoredTask) -> None:
+    """Refuse a parent that would have to wait. Its children exist already, and would start at once."""
+    if (ahead := await ahead_of(tx, parent)) and order_key(ahead) < order_key(parent):
+        raise TaskStateError(
+            f"task {parent.id!r} has in_order and children, so it cannot wait behind the earlier task {ahead.id!r}; "
+            "retry the tasks by id, each when the one before has ended, or with fresh=True"
+        )
+
+
+async def _check_owner_active(tx: Transaction, child: StoredTask) -> None:
+    owner = await ordered_owner(tx, child)
+    if owner is None or owner.status.is_terminal:
+        way_out = "delete it, or enqueue the call again"
+        if owner is not None and owner.status is not TaskStatus.COMPLETED:
+            way_out = f"retry {owner.id!r} by id"
+        raise TaskStateError(
+            f"task {child.id!r} cannot be retried alone, because its parent has in_order and has ended; {way_out}"
+        )
 
 
 async def _check_not_passed(tx: Transaction, tasks: Sequence[StoredTask]) -> None:

@@ -46,19 +46,10 @@ async def retry(
     dependents: bool,
     causes: bool = False,
     fresh: bool = False,
-    plain_parents: Container[str] = (),
 ) -> str:
     """Do what `reopen` does, but let the task start at once if a caller had cancelled it (S6.7)."""
     task = await tx.require(task_id)
-    await reopen(
-        tx,
-        task_id,
-        retry_policy=retry_policy,
-        dependents=dependents,
-        causes=causes,
-        fresh=fresh,
-        plain_parents=plain_parents,
-    )
+    await reopen(tx, task_id, retry_policy=retry_policy, dependents=dependents, causes=causes, fresh=fresh)
     if loses_time_at_retry(task):
         task = tx.put(changed(await tx.require(task_id), next_attempt_at=None))
         # Its inputs have got that time from it.
@@ -89,14 +80,12 @@ async def reopen(
     causes: bool = False,
     fresh: bool = False,
     without: Container[str] = (),
-    plain_parents: Container[str] = (),
 ) -> str:
     """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
 
     With `causes`, the dependencies that block the task are reopened too, at any depth, and so are their dependents
     (S6.8). A parent is always reopened with its causes. With `fresh`, a parent first loses its children. The inputs
-    of a task are always reopened with the task (S23.6). The tasks in `without` stay as they are. For
-    `plain_parents`, see `rejoin_order`.
+    of a task are always reopened with the task (S23.6). The tasks in `without` stay as they are.
 
     Raises:
         TaskNotFoundError: the id is not stored.
@@ -135,7 +124,7 @@ async def reopen(
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
         if task_id in reopened:
             await keep_trees_apart(tx, start)
-            await rejoin_order(tx, start, plain_parents)
+            await rejoin_order(tx, start)
             return task_id
     states = await _states_of(tx, task)
     if verdict := _obstacle(task, states):
@@ -154,7 +143,7 @@ async def reopen(
         cascaded = await cascaded_from(tx, [task_id], without=[task_id])
         await reopen_unblocked(tx, leaving_out(cascaded, without), is_strict=True)
         await keep_trees_apart(tx, start)
-    await rejoin_order(tx, start, plain_parents)
+    await rejoin_order(tx, start)
     return task_id
 
 

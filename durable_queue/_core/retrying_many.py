@@ -9,7 +9,7 @@ from durable_queue._core.failures import reason_of, status_of
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.overlap import keep_trees_apart
-from durable_queue._core.rejoining import rejoin_order
+from durable_queue._core.rejoining import ordered_owner, rejoin_order
 from durable_queue._core.reopening import cascaded_from, leaving_out, reopen, reopen_unblocked, with_causes
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
@@ -57,7 +57,11 @@ async def reopen_group(
         if task.status in REOPENABLE and (newer_than is None or task.updated_at >= newer_than)
     }
     search = OutdatedSearch(tx, lambda task: task.id in chosen)
-    current = leaving_out(chosen, await search.among(chosen.values()))
+    # No retry can give these a place in the order again, and they must not make every retry of the group fail.
+    cut_off = {
+        id_ for id_, task in chosen.items() if task.has_ordered_owner and not await ordered_owner(tx, task)
+    }
+    current = leaving_out(chosen, cut_off.union(await search.among(chosen.values())))
     parents = [task for task in current.values() if task.children is not None]
     needed = current | leaving_out(await with_causes(tx, parents, is_strict=False), current)
     without = [*needed, *(task.id for task in members)]

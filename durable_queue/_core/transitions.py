@@ -408,6 +408,7 @@ def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each fie
     copy.is_replacing = task.is_replacing
     copy.in_order = task.in_order
     copy.reached_front = task.reached_front
+    copy.has_ordered_owner = task.has_ordered_owner
     return copy
 
 

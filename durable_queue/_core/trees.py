@@ -147,7 +147,8 @@ def _needed_by(outside: list[StoredTask], tasks: Mapping[str, StoredTask], named
 
 def _is_needed_by(taker: StoredTask, task: StoredTask) -> bool:
     is_successor = task.deduplication_key is not None and task.deduplication_key == taker.deduplication_key
-    return needs(taker, task.id) and not is_successor
+    # If a child outlived its cancelled owner, it would run beside the next task in the order.
+    return needs(taker, task.id) and not is_successor and not task.has_ordered_owner
 
 
 async def stopping_below(tx: Transaction, task: StoredTask) -> list[str]:

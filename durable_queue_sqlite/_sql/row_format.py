@@ -87,6 +87,7 @@ _RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
     "isReplacing": ("is_replacing", bool),
     "inOrder": ("in_order", bool),
     "reachedFront": ("reached_front", bool),
+    "hasOrderedOwner": ("has_ordered_owner", bool),
 }
 _RARE_DETAILS: Final[dict[str, tuple[str, type]]] = {
     "heldWithOwner": ("held_with_owner", bool),
@@ -133,6 +134,7 @@ def _rare_relations(task: StoredTask) -> Row:
         task.is_replacing,
         task.in_order,
         task.reached_front,
+        task.has_ordered_owner,
     )
 
 

@@ -8,7 +8,6 @@ with the transaction, so that the next consumer goes on there after a crash. Nam
 
 from __future__ import annotations
 
-from collections.abc import Container
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -118,7 +117,7 @@ class Retry(Operation[str]):
         async def decide(tx: Transaction) -> str:
             await _refuse_interrupted(target, tx, self.task_id)
             mark = len(tx.journal)
-            await self.decide(tx, target.outdated_calls.plain_parents)
+            await self.decide(tx)
             suspects[:] = await target.outdated_calls.suspects_in(tx, mark)
             return self.task_id
 
@@ -127,7 +126,7 @@ class Retry(Operation[str]):
             await target.outdated_calls.check_retry(suspects)
         return self.task_id
 
-    async def decide(self, tx: Transaction, plain_parents: Container[str] = ()) -> str:
+    async def decide(self, tx: Transaction) -> str:
         rule = partial(reopening.reopen, without=set(self.without)) if self.keeps_time else reopening.retry
         await rule(
             tx,
@@ -136,7 +135,6 @@ class Retry(Operation[str]):
             dependents=self.dependents,
             causes=self.causes,
             fresh=self.fresh,
-            plain_parents=plain_parents,
         )
         if self.fresh and tx.storage.has_steps:
             tx.forgotten += (self.task_id,)

@@ -31,17 +31,16 @@ class OutdatedCalls:
         self._search_expires = 0.0
         self._unchecked: list[list[StoredTask]] = []
         self._is_checking = False
-        # The parents above the last retried child, if none has `replace` or `in_order`. A wide one is slow to read.
-        self.plain_parents: set[str] = set()
+        # The parents above the last retried child, if none is a replacing call. A wide parent is slow to read.
+        self._plain_parents: set[str] = set()
 
     async def suspects_in(self, tx: Transaction, mark: int) -> list[StoredTask]:
         """Return the stored records of the tasks that were retried since a mark of the journal and may be outdated."""
         changed = [task for _, task, _, _ in tx.journal[mark:] if task]
-        parents = await parents_above(tx, changed, without=self.plain_parents)
+        parents = await parents_above(tx, changed, without=self._plain_parents)
         if any(task.is_replacing for task in (*changed, *parents)):
             return sorted((await tx.storage.get_many({task.id for task in changed})).values(), key=order_key)
-        if parents and not any(task.in_order for task in (*changed, *parents)):
-            self.plain_parents = {task.id for task in parents}
+        self._plain_parents = {task.id for task in parents} or self._plain_parents
         return []
 
     async def check_retry(self, suspects: list[StoredTask]) -> None:

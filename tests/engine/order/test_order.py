@@ -157,3 +157,38 @@ async def test_a_spawned_change_joins_the_end(outbox):
     await outbox.add(follow_up.bind("d"))
 
     assert (await outbox.sent(), seen) == ("abcd", [(None, None, [])] * 2)
+
+
+async def test_a_cancel_spares_no_child_that_another_task_needs(outbox):
+    """S32.1."""
+    queue, go_on = outbox.queue, outbox.stall("a")
+    parent = await outbox.add(outbox.send_all.bind(["a"]))
+    await outbox.add("b")
+    await outbox.began["a"].wait()
+    await queue.enqueue(outbox.send.bind(""), depends_on=(await queue.get_task(parent)).output_ids)
+
+    await queue.cancel(parent)
+
+    await queue.wait(await outbox.add("x", group="other"))
+    go_on.set()
+    assert await outbox.sent() == "axb"
+
+
+async def test_a_change_that_arrives_during_the_start_is_not_forgotten(idle_outbox, storage):
+    """S32.2: the task that it is stored behind has ended since it was read."""
+    outbox, flaky = idle_outbox, FlakyStorage(storage)
+    outbox.queue, client = outbox.make_queue(storage=flaky), outbox.make_queue(storage=flaky)
+    first, write = await outbox.add("a"), flaky.gate("apply")
+    adding = asyncio.ensure_future(client.enqueue(outbox.send.bind("b"), group="item", in_order=True))
+    await write.reached()
+    await outbox.queue.cancel(first)
+    recovery = flaky.gate("get_by_status")
+    starting = asyncio.ensure_future(outbox.queue.start())
+    await recovery.reached()
+
+    write.release()
+    await adding
+    recovery.release()
+    await starting
+
+    assert await outbox.sent() == "b"

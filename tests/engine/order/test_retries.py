@@ -64,10 +64,10 @@ async def test_a_parent_is_retried_only_in_its_turn(outbox):
     [child] = (await queue.get_task(parent)).output_ids
     for _ in range(2):
         await assert_refused(queue, queue.retry(child), "cannot be retried alone")
-    await assert_refused(queue, queue.retry_group("item"), "while the earlier task")
+    await assert_refused(queue, queue.retry_group("item"), "behind the earlier task")
     await queue.pause()
     await queue.retry(first)
-    await assert_refused(queue, queue.retry(parent), "while the earlier task")
+    await assert_refused(queue, queue.retry(parent), "behind the earlier task")
     await queue.resume()
     await queue.drain()
 
@@ -124,3 +124,18 @@ async def test_the_change_that_has_passed_a_dead_letter_is_kept(idle_outbox, clo
     await assert_refused(queue, queue.retry(ids[4]), "has completed")
     assert await queue.preview().purge(statuses=["completed", "failed"]) == 2
     assert await queue.purge(statuses=["completed", "failed"]) == 2
+
+
+@pytest.mark.parametrize("way", ["delete", "fresh"])
+async def test_a_child_that_has_lost_its_parent_is_never_retried(outbox, way):
+    """S32.6."""
+    queue = outbox.queue
+    [parent] = await outbox.run(outbox.send_all.bind(["a"]), failing="a")
+    [child] = (await queue.get_task(parent)).output_ids
+    await (queue.delete(parent) if way == "delete" else queue.retry(parent, fresh=True))
+    await outbox.run("b", "c", failing="c")
+
+    await assert_refused(queue, queue.retry(child), "cannot be retried alone")
+
+    assert await queue.retry_group("item") == 1
+    assert (await outbox.sent()).endswith("abcc")

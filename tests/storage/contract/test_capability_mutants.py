@@ -312,6 +312,7 @@ def _drops(field, default):
 for _field in (
     ("in_order", False),
     ("reached_front", False),
+    ("has_ordered_owner", False),
     ("behind", frozenset()),
     ("outlasts", frozenset()),
 ):

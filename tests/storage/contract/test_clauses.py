@@ -52,6 +52,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "isReplacing",
             "inOrder",
             "reachedFront",
+            "hasOrderedOwner",
         ),
     }
 
@@ -87,6 +88,7 @@ def test_the_full_record_has_no_default():
         "is_replacing",
         "in_order",
         "reached_front",
+        "has_ordered_owner",
     ]
 
 
