@@ -143,6 +143,9 @@ class _Search:
                 self.add(
                     attributes_of(one).get(name) for one in fields for name in ("default", "default_factory")
                 )
+        elif module_of(type(value)).startswith("durable_queue._engine."):
+            # A gate leads to the running queue. Its database changes all the time, and is no input of any call.
+            return
         elif not is_a(value, (Path, ModuleType)):
             self.add(items_of(value))
             if is_a(value, _WRAPPERS):
