@@ -325,7 +325,7 @@ class DurableQueue:
         handler: Callable[[_Task, TaskContext], object] | None = None,
         *,
         type: str | None = None,
-        retries: int | None = None,
+        retries: float | None = None,
         retry_policy: RetryPolicy | None = None,
         retry_if: Callable[[BaseException], bool] | None = None,
         retry_delay: Callable[[BaseException], Duration | None] | None = None,
@@ -354,7 +354,8 @@ class DurableQueue:
             handler: for a task class, ``async def handler(task, context)``. A function that is not ``async`` runs in a
                 thread. Without a handler, this queue can only enqueue tasks of the class.
             retries: how many more attempts a task gets after its first has failed. By default it gets none. The waits
-                double from one second up to five minutes, with jitter.
+                double from one second up to five minutes, with jitter. Pass an int, or ``math.inf`` to retry without
+                end.
             retry_policy: other waits, instead of `retries`, from `RetryPolicy.fixed` or `RetryPolicy.exponential`. It
                 applies to the tasks that are enqueued without a policy of their own.
             retry_if: a function that gets the exception and returns whether to retry. By default every exception may be
@@ -886,7 +887,7 @@ class DurableQueue:
             within: also wait for the tasks and the runs of schedules that are due within this time.
             timeout: how long to wait at most. By default there is no limit.
             retries: whether to also wait for scheduled retries, except those of tasks that are held or whose gate is
-                closed.
+                closed. With endless retries, that may be for ever.
 
         Returns:
             How many tasks remain because they are scheduled, waiting, handed off or held.

@@ -8,6 +8,7 @@ import sys
 from dataclasses import dataclass
 from datetime import timedelta
 from hashlib import sha256
+from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import quote, urlsplit
@@ -44,7 +45,9 @@ def send(task: Send, _: TaskContext) -> None:
 
 
 def is_temporary(error: BaseException) -> bool:
-    return error.code in (429, 503) if isinstance(error, HTTPError) else isinstance(error, OSError)
+    if isinstance(error, HTTPError):
+        return error.code in (429, 503)
+    return isinstance(error, (OSError, HTTPException))
 
 
 def retry_after(error: BaseException) -> timedelta | None:

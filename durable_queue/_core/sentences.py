@@ -35,7 +35,7 @@ _TASKS_AHEAD = {
     "retried_dependency": "a dependency that was retried",
     "earlier_run": "an earlier run of its schedule",
     "last_run": "another task that has its last run after interruptions",
-    "in_order": "the first task in the order of its group",
+    "in_order": "the front of its group",
 }
 
 _MEMBER_LABELS = {

@@ -85,7 +85,8 @@ PAGES = [
         "policies.md",
         "Retries, limits and schedules",
         "The guides are [When tasks fail](../../how-to/when-tasks-fail.md), "
-        "[When tasks start](../../how-to/when-tasks-start.md) and [Scaling](../../how-to/scaling.md).",
+        "[When tasks start](../../how-to/when-tasks-start.md), [Work offline](../../how-to/work-offline.md) "
+        "and [Scaling](../../how-to/scaling.md).",
         {
             "durable_queue": """
                 RetryPolicy DependencyFailurePolicy RateLimit ManualGate PollingGate Schedule ScheduleRule

@@ -4,7 +4,10 @@ import ast
 import re
 import socket
 import urllib.error
+from http.client import HTTPException
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pkgutil import resolve_name
+from threading import Thread
 
 import pytest
 
@@ -18,9 +21,15 @@ EXAMPLES = ROOT / "docs" / "examples"
 CLIENTS = {"urllib": "urllib.request.urlopen", "requests": "requests.get", "httpx": "httpx.get"}
 
 
-@pytest.fixture(params=["refusing", "silent"])
+@pytest.fixture(params=["refusing", "silent", "cut"])
 def url(request, monkeypatch):
     monkeypatch.setenv("no_proxy", "*")
+    if request.param == "cut":
+        with HTTPServer(("127.0.0.1", 0), HalfAnswer) as server:
+            Thread(target=server.serve_forever, args=[0.01]).start()
+            yield f"http://127.0.0.1:{server.server_port}/cut"
+            server.shutdown()
+        return
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         if request.param == "silent":
@@ -28,12 +37,19 @@ def url(request, monkeypatch):
         yield f"http://127.0.0.1:{server.getsockname()[1]}/"
 
 
+class HalfAnswer(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 8\r\n\r\nhalf")
+
+
 def status_after_one_attempt(client, url, **options):
     get = resolve_name(CLIENTS[client])
 
     @task(**options)
     def fetch() -> None:
-        get(url, timeout=0.02)
+        answer = get(url, timeout=30 if url.endswith("cut") else 0.02)
+        with answer:  # only urllib gets this far, because it reads the body later
+            answer.read()
 
     gates = {"network": ManualGate()}
     with BlockingQueue(MemoryQueueStorage(), tasks=[fetch], gates=gates, clock=FakeQueueClock()) as queue:
@@ -63,7 +79,11 @@ def test_the_samples_retry_when_the_server_is_away(file, client, url):
     if file is GUIDE:
         [source] = [block.code for block in blocks(file) if "def is_temporary" in block.code]
     [function] = [node for node in ast.parse(source).body if getattr(node, "name", "") == "is_temporary"]
-    names = {"HTTPError": urllib.error.HTTPError, "httpx": resolve_name("httpx")}
+    names = {
+        "HTTPError": urllib.error.HTTPError,
+        "HTTPException": HTTPException,
+        "httpx": resolve_name("httpx"),
+    }
     exec(ast.unparse(function), names)
 
     status = status_after_one_attempt(client, url, retries=1, retry_if=names["is_temporary"])

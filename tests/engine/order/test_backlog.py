@@ -20,9 +20,7 @@ async def test_the_last_task_names_the_front_and_its_reason(outbox):
     explanation = await outbox.queue.explain(last)
 
     assert (explanation.reasons[0].task_ids, explanation.short) == ((front,), "Retrying in 60 min")
-    assert f"first task in the order of its group: task {front!r} (send), which waits until" in str(
-        explanation
-    )
+    assert f"the front of its group: task {front!r} (send), which waits until" in str(explanation)
 
 
 @atomic_only
