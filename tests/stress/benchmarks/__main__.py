@@ -27,6 +27,7 @@ MODULES = (
     "functions",
     "tree_calls",
     "key_limits",
+    "in_order",
     "edges",
     "scale",
     "commands",
