@@ -140,7 +140,7 @@ class Explanation:
         dropped_start: the planned start of a task that the calls in `retries` make due at once; None without one.
         outdated_by: the id of a newer call with `replace` or `in_order`, if this task or its cause has ended and is
             outdated by that call; otherwise None. No retry is advised then.
-        in_order: whether the task has `in_order`. If it is outdated, whether the newer call has.
+        is_passed: whether `outdated_by` is a later task with `in_order`, so that even a retry by id is refused.
         short: a text of at most 40 characters for a label, without ids, such as "Failed" or "Retrying in 8 s". Behind
             an older task of its key or its order, it says what that task waits for. Empty in a pickle of an earlier
             release. Not compared.
@@ -176,7 +176,7 @@ class Explanation:
     dropped_start: datetime | None = None
     outdated_by: str | None = None
     short: str = attrs.field(default="", eq=False, repr=False)
-    in_order: bool = False
+    is_passed: bool = False
 
     __getstate__ = state_of
     __setstate__ = unpickle

@@ -57,8 +57,8 @@ class Failed:
     cancels: bool = False
     duration: timedelta | None = None
     interruption: Interrupted | None = None
-    is_refused: bool = False
-    is_unmatched: bool = False
+    is_refused: bool = attrs.field(default=False, eq=False)
+    is_unmatched: bool = attrs.field(default=False, eq=False)
 
     __getstate__ = state_of
     __setstate__ = unpickle

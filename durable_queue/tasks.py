@@ -52,7 +52,7 @@ class TaskStatus(Enum):
     PENDING = "pending"
     """The task is ready to start, or is scheduled for a later time."""
     WAITING = "waiting"
-    """At least one dependency or child has not ended yet, or its end has not been evaluated."""
+    """A dependency, a child or an earlier task in its order has not ended, or that has not been evaluated yet."""
     RUNNING = "running"
     """The task is running, or is handed off to outside work."""
     RETRY_SCHEDULED = "retryScheduled"
@@ -305,7 +305,8 @@ class StoredTask:
         status: see `TaskStatus`.
         attempts: how many attempts have begun.
         retry_policy: see `RetryPolicy`.
-        created_at: when the task was enqueued. Tasks of equal priority start in this order.
+        created_at: when the task was enqueued; `in_order` may make it later. Tasks of equal priority start in this
+            order.
         updated_at: when it last changed.
         sequence: a number that orders the tasks with the same `created_at`.
         next_attempt_at: the earliest start, or None.
@@ -355,15 +356,16 @@ class StoredTask:
         turn: for an input, the dependencies that it has only because its user has them.
         has_turn_time: whether its `next_attempt_at` is that of its user.
         behind: the dependencies that the queue has added so that it does not run beside them. They only have to end.
-        outlasts: for a task with a `deduplication_key` that is about to end, the active tasks of its tree. It keeps the
-            key until they have ended.
+        outlasts: for a task with a `deduplication_key` or `in_order` that is about to end, the active tasks of its
+            tree. It stays active until they have ended.
         held_with_owner: whether it is held only with an owner or a spawner, or through a group that it has inherited.
         held_spawns: the tasks that it has spawned while it was held. They are released with it. After a fresh retry,
             a parent also has the held spawns of its old children.
         runs_once: whether its function had `rerun_interrupted=False` when it was enqueued.
         is_replacing: whether its arguments come from a call with `replace=True`.
         in_order: whether it waits for the earlier tasks of its group that have this option too.
-        reached_front: whether it has `in_order`, and no earlier task was left to wait for. A retry by hand resets it.
+        reached_front: whether it has `in_order`, and no earlier task was left to wait for. A retry by hand resets it,
+            unless the task keeps its children.
         has_ordered_owner: whether it was stored as a part of the tree of a task with `in_order`.
 
     Raises:

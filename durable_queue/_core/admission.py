@@ -157,7 +157,7 @@ def _stands_alone(draft: Draft) -> bool:
 
 def _may_advance(tx: Transaction, access: Access) -> bool:
     """Whether an enqueue brings its task to the front. Otherwise the consumer does, when it learns of the task."""
-    # Only a shared storage tells the consumer of the tasks that were stored before its start.
+    # A private storage does not tell the consumer of tasks from before its start, so the enqueue must advance them.
     is_private = access is Access.MAY_LOCK and Capability.SHARED not in tx.storage.capabilities
     return access is Access.CONSUMER or is_private
 

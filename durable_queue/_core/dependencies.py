@@ -174,7 +174,9 @@ async def outlast(tx: Transaction, task: StoredTask) -> bool:
     """
     if indexed_key(task) is None or not tx.storage.keeps_children:
         return False
-    if active := [one.id async for one in walk(tx, [task]) if not one.status.is_terminal]:
+    # The order of a group also covers the children that are shared through a key.
+    below = walk(tx, [task], lambda one: one.is_owned or task.in_order)
+    if active := [one.id async for one in below if not one.status.is_terminal]:
         tx.put(changed(transitions.behind(task, active), outlasts=frozenset(active)))
     return bool(active)
 

@@ -108,7 +108,7 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     dropped_start = await dropped_start_of(tx, repair.retries)
     explained = attrs.evolve(explained, steps=tuple(steps), dropped_start=dropped_start, **repair._asdict())
     if repair.outdated_by and (newer := await _get_readable(tx, repair.outdated_by)):
-        explained = attrs.evolve(explained, in_order=newer.in_order)
+        explained = attrs.evolve(explained, is_passed=newer.in_order)
     return attrs.evolve(explained, sentence=render(explained))
 
 

@@ -14,6 +14,8 @@ from durable_queue.errors import TaskStateError
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
+_AGAIN = "if its work is still wanted, enqueue a new task, with another key if it has one"
+
 
 async def rejoin_order(tx: Transaction, mark: int) -> None:
     """Line up the tasks with `in_order` that were reopened since a mark of the journal.
@@ -34,12 +36,15 @@ async def rejoin_order(tx: Transaction, mark: int) -> None:
 
 
 async def ordered_owner(tx: Transaction, task: StoredTask) -> StoredTask | None:
-    """Return the task with `in_order` above a child. None if a deletion or a fresh retry has cut the child off."""
+    """Return the task with `in_order` above a child.
+
+    The answer is None if that task has completed, or if a deletion or a fresh retry has cut the child off.
+    """
     current: StoredTask | None = task
     while current is not None and current.parent_id is not None:
         await tx.keep([current.parent_id])
         current = (await tx.get_many([current.parent_id])).get(current.parent_id)
-    return current if current is not None and current.in_order else None
+    return current if current and current.in_order and current.status is not TaskStatus.COMPLETED else None
 
 
 async def _check_first(tx: Transaction, parent: StoredTask) -> None:
@@ -54,9 +59,7 @@ async def _check_first(tx: Transaction, parent: StoredTask) -> None:
 async def _check_owner_active(tx: Transaction, child: StoredTask) -> None:
     owner = await ordered_owner(tx, child)
     if owner is None or owner.status.is_terminal:
-        way_out = "delete it, or enqueue the call again"
-        if owner is not None and owner.status is not TaskStatus.COMPLETED:
-            way_out = f"retry {owner.id!r} by id"
+        way_out = _AGAIN if owner is None else f"retry {owner.id!r} by id"
         raise TaskStateError(
             f"task {child.id!r} cannot be retried alone, because its parent has in_order and has ended; {way_out}"
         )
@@ -67,5 +70,5 @@ async def _check_not_passed(tx: Transaction, tasks: Sequence[StoredTask]) -> Non
         state = "has completed" if later.status is TaskStatus.COMPLETED else "is at the front"
         raise TaskStateError(
             f"task {task_id!r} cannot be retried: it has in_order, and the later task {later.id!r} of its group "
-            f"{state}; enqueue the call again if it is still wanted"
+            f"{state}; {_AGAIN}"
         )

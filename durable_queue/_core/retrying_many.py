@@ -120,8 +120,8 @@ async def _replay(
 
 def _check_current(task: StoredTask, outdated: Mapping[str, str]) -> None:
     if newer := outdated.get(task.id):
-        option = " with in_order" if task.in_order else ""
-        raise TaskStateError(f"task {task.id!r} is outdated: task {newer!r} has a newer call{option}")
+        why = "has in_order too, and has passed it" if task.in_order else "has a newer call"
+        raise TaskStateError(f"task {task.id!r} is outdated: task {newer!r} {why}")
 
 
 async def _passed_letters(tx: Transaction, mark: int, current: StoredTask, reason: DeadReason) -> list[str]:

@@ -102,8 +102,7 @@ def record_fields(task: StoredTask) -> dict[str, Any]:
         "skipped": task.skipped,
         "held_with_owner": task.held_with_owner,
         "cancelled_with_owner": task.cancelled_with_parent,
-        "outlasts_tree": bool(task.outlasts),
-        "in_order": task.in_order,
+        "outlasts_tree": bool(task.outlasts) and not task.in_order,
     }
 
 
@@ -226,7 +225,7 @@ def _steps_sentence(names: Sequence[str]) -> str:
 def _retry_sentence(task: Explanation, style: Style) -> str:
     if task.outdated_by:
         newer = _name(task.outdated_by, None, style)
-        if task.in_order:
+        if task.is_passed:
             return f"That work is outdated, because {newer} comes later in the order of the group and has passed it."
         return f"That work is outdated, because {newer} has a newer call with the same deduplication key."
     if task.fresh_retry:
@@ -287,7 +286,7 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
     """Return the phrase for one reason of an active task."""
     since, until = _time(reason.since, style), _time(reason.until, style)
     match reason.kind:
-        case ReasonKind.DEPENDENCY if task.outlasts_tree and not task.in_order:
+        case ReasonKind.DEPENDENCY if task.outlasts_tree:
             waits = _dependency_phrase(task, reason, style)
             return f"is blocked by a task that did not complete, and keeps its deduplication key while it {waits}"
         case ReasonKind.DEPENDENCY:

@@ -59,7 +59,7 @@ class Advice:
             make the whole tree complete.
         obstacles: a sentence of advice for each problem that no change to a task can solve, such as a closed gate.
         needs_damaged_record: whether the task waits for a record that cannot be read.
-        is_outdated: whether a newer call has replaced the work, so that no retry is offered.
+        is_outdated: whether a newer call has replaced or passed the work, so that no retry is offered.
     """
 
     retry: Remedy | None = None

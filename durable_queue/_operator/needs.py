@@ -26,7 +26,7 @@ class Needs:
     """The failed and cancelled tasks that need no help. A task may have several of these reasons.
 
     Attributes:
-        outdated: the id of the newer call, by the id of each task whose work that call has replaced.
+        outdated: the id of the newer call, by the id of each task whose work that call has replaced or passed.
         unneeded: the ids of the tasks whose results no job can use any more.
         tolerated: the ids of the tasks without which all dependents go on. A retry may still be of use.
         cost: see `MeteredReader`.

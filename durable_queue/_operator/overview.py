@@ -40,7 +40,7 @@ Prospect: TypeAlias = Literal["retriable", "stranded", "unneeded", "outdated"]
 - ``retriable``: it has failed with an error of its own, and its result is still needed.
 - ``stranded``: it has failed because of another task, and that task is not retriable.
 - ``unneeded``: no job can use its result any more.
-- ``outdated``: a newer call has replaced its work.
+- ``outdated``: a newer call has replaced or passed its work.
 """
 
 

@@ -58,7 +58,7 @@ async def retry(store: Store, options: Namespace, out: Output) -> int:
         change, ids = choice.change, choice.ids
         if choice.outdated:
             skipped = describe_count(choice.outdated, "outdated task")
-            out.say(f"skipping {skipped}, because newer calls have replaced that work")
+            out.say(f"skipping {skipped}, because a retry would put old data over new")
     preview = store.queue.preview()
     tried = await plan(preview, change, ids)
     if tried.error:

@@ -345,8 +345,8 @@ class _Examiner:
         if explanation.status is TaskStatus.COMPLETED:
             return finding
         advice = await advise(self.store.queue, task, explanation)
-        if advice.is_outdated and explanation.in_order:
-            finding.add("Have the program enqueue the call again if it is still wanted.")
+        if explanation.is_passed:
+            finding.add("If that work is still wanted, have the program enqueue a new task.")
             finding.is_stuck = True
             return finding
         if explanation.status.is_terminal:

@@ -47,6 +47,7 @@ class ConsumerListener(StorageListener):
         self._parts.timers.mark_poll_due()
         self._parts.housekeeping.note_unseen_changes(waiting)
         if self._parts.status.is_starting:
+            # A storage that is not shared would never name these tasks again.
             self._parts.housekeeping.review_later(waiting)
 
     def _publish(self, changes: ExternalChanges) -> None:

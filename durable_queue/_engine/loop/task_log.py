@@ -73,17 +73,10 @@ class TaskLog:
             )
 
     def retry_scheduled(self, task: StoredTask) -> None:
-        """Log a failed attempt, and warn of endless retries without a wait, with which no `drain` returns."""
+        """Log a failed attempt, and note a task that keeps failing."""
         self.attempt_failed(task)
         if task.attempts >= MANY_FAILURES and task.retry_policy.max_attempts == ENDLESS:
             self.keeps_failing = task
-            if task.attempts == MANY_FAILURES and task.next_attempt_at == task.updated_at:
-                logger.warning(
-                    "task %r of type %r keeps failing, and is retried at once without end; give its retries a delay",
-                    task.id,
-                    task.type,
-                    extra={"task_id": task.id, "task_type": task.type},
-                )
 
     def task_failed(
         self, task: StoredTask, raised_at: str | None = None, outcome: Outcome | None = None

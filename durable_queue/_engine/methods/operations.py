@@ -36,6 +36,7 @@ from durable_queue._engine.methods.operation_base import Operation, Query, Targe
 from durable_queue._engine.methods.situation import explain_here
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
+from durable_queue.clock import EPOCH
 from durable_queue.errors import DecryptionError, TaskNotFoundError
 from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.health import ProgressReport, QueueHealth
@@ -267,7 +268,6 @@ class Purge(Operation[int]):
     so_far: int = 0
     after: StoredTask | None = None
     is_request: bool = False
-    has_begun: bool = False
 
     async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         self.is_request = True
@@ -275,7 +275,7 @@ class Purge(Operation[int]):
     async def decide(self, tx: Transaction) -> int | Operation[int]:
         status, *others = operations.purgeable(self.statuses)
         # The cache comes first, while `not_after` is still the caller's, and not the bound from below.
-        is_first = TaskStatus.COMPLETED in self.statuses and self.after is None and not self.has_begun
+        is_first = TaskStatus.COMPLETED in self.statuses and self.after is None
         if is_first and self.not_after and await operations.purge_entries(tx.storage, self.not_after):
             return attrs.evolve(self)
         # A request may go on long after a crash, and must not delete what has ended since.
@@ -284,7 +284,11 @@ class Purge(Operation[int]):
         count += self.so_far
         if last is not None:
             return Purge(self.statuses, bound, count, _cursor(last))
-        return Purge(others, bound, count, has_begun=True) if others else count
+        return (
+            Purge(others, bound, count, _BEGINNING if TaskStatus.COMPLETED in others else None)
+            if others
+            else count
+        )
 
 
 @attrs.define(repr=False, eq=False)
@@ -518,6 +522,10 @@ async def _refuse_interrupted(target: Target, tx: Transaction, task_id: str) -> 
         error := operations.refusal_without_consumer(await tx.require(task_id))
     ):
         raise error
+
+
+_BEGINNING = StoredTask(id="-", type="-", created_at=EPOCH)
+"""A place before all tasks. Unlike None, it tells that a purge is past its first step."""
 
 
 def _cursor(task: StoredTask) -> StoredTask:

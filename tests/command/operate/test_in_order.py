@@ -29,7 +29,7 @@ def test_why_advises_no_retry_of_a_task_that_was_passed(cli):
     said = " ".join(cli("why q.db old").out.split())
 
     assert "outdated, because done comes later in the order" in said
-    assert said.endswith("enqueue the call again if it is still wanted.")
+    assert said.endswith("have the program enqueue a new task.")
     assert "in_order" in cli("retry q.db old").err
     assert cli("why q.db").status == 0
 

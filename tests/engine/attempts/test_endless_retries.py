@@ -93,14 +93,12 @@ def test_the_command_does_not_show_the_stored_number(stored):
 
 @pytest.mark.medium
 @pytest.mark.parametrize("delay", [0, 60])
-def test_run_gives_up_under_a_fake_clock(caplog, monkeypatch, delay):
+def test_run_gives_up_under_a_fake_clock(monkeypatch, delay):
     """S5.2."""
     monkeypatch.setattr("durable_queue._engine.loop.task_log.MANY_FAILURES", 20)
     call = send.bind(STORED).options(retry_policy=RetryPolicy.fixed(max_attempts=math.inf, delay=delay))
     with pytest.raises(QueueStateError, match=r"'send' has failed 5,000 times .* OSError"):
         run(call, MemoryQueueStorage(), clock=FakeQueueClock())
-
-    assert caplog.text.count("give its retries a delay") == (delay == 0)
 
 
 @pytest.mark.medium

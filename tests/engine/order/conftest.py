@@ -6,6 +6,7 @@ from collections import defaultdict
 import pytest
 
 from durable_queue import task
+from tests.helpers.settling import settle
 
 
 class Outbox:
@@ -26,8 +27,8 @@ class Outbox:
             return text
 
         @task
-        async def send_all(texts: list[str]) -> list[str]:
-            return [send.bind(text).output for text in texts]
+        async def send_all(texts: list[str], has_keys: bool = False) -> list[str]:
+            return [send.bind(text).options(key=text if has_keys else None).output for text in texts]
 
         @task
         async def try_all(texts: list[str], depth: int) -> list[str]:
@@ -55,6 +56,12 @@ class Outbox:
     async def sent(self):
         """Run all that is ready, and return the calls so far as one text."""
         await self.queue.drain()
+        return "".join(self.calls)
+
+    async def sent_so_far(self):
+        """Return the calls as one text while one is stalled, after all that is ready has had its turn."""
+        await self.queue.wait(await self.add("", group="other"))
+        await settle()
         return "".join(self.calls)
 
     def stall(self, text):

@@ -116,26 +116,30 @@ async def test_two_enqueues_that_find_an_empty_group_run_one_at_a_time(idle_outb
     assert sorted(await statuses(outbox.queue, ids)) == ["pending", "waiting"]
 
 
-@pytest.mark.parametrize("end", ["success", "failure", "tolerated failure", "cancel", "cancel_group"])
+@pytest.mark.parametrize("end", ["success", "failure", "tolerated failure", "keyed failure", "cancel"])
 @pytest.mark.parametrize("is_early", [True, False])
 async def test_the_next_change_waits_for_the_last_child(outbox, end, is_early):
     """S32.1, S32.3: the children run side by side, and one of them goes on although it is asked to stop."""
     queue, go_on = outbox.queue, outbox.stall("a")
     outbox.failing = {"b"} if "failure" in end else set()
-    call = outbox.try_all.bind(["a", "b"], 1) if "tolerated" in end else outbox.send_all.bind(["a", "b"])
+    call = (
+        outbox.try_all.bind(["a", "b"], 1)
+        if "tolerated" in end
+        else outbox.send_all.bind(["a", "b"], "keyed" in end)
+    )
     parent = await outbox.add(call)
-    if is_early := is_early and end != "cancel_group":
+    if is_early:
         await outbox.add("c")
     await outbox.began["b"].wait()
     if "cancel" in end:
-        await (queue.cancel(parent) if end == "cancel" else queue.cancel_group("item"))
+        await (queue.cancel(parent) if is_early else queue.cancel_group("item"))
     if not is_early:
         await outbox.add("c")
-    await queue.wait(await outbox.add("x", group="other"))
+    assert await outbox.sent_so_far() == "ab"
 
     go_on.set()
 
-    assert await outbox.sent() == "abxc"
+    assert await outbox.sent() == "abc"
 
 
 async def test_a_spawned_change_joins_the_end(outbox):
@@ -169,9 +173,9 @@ async def test_a_cancel_spares_no_child_that_another_task_needs(outbox):
 
     await queue.cancel(parent)
 
-    await queue.wait(await outbox.add("x", group="other"))
+    assert await outbox.sent_so_far() == "a"
     go_on.set()
-    assert await outbox.sent() == "axb"
+    assert await outbox.sent() == "ab"
 
 
 async def test_a_change_that_arrives_during_the_start_is_not_forgotten(idle_outbox, storage):

@@ -139,3 +139,12 @@ async def test_a_child_that_has_lost_its_parent_is_never_retried(outbox, way):
 
     assert await queue.retry_group("item") == 1
     assert (await outbox.sent()).endswith("abcc")
+
+
+async def test_a_tolerated_failure_does_not_block_the_retry_of_the_group(outbox):
+    """S32.6."""
+    await outbox.run(outbox.try_all.bind(["a"], 0), "b", failing="ab")
+
+    assert await outbox.queue.retry_group("item") == 1
+
+    assert await outbox.sent() == "abb"
