@@ -14,7 +14,7 @@ from itertools import chain, count
 from pathlib import Path
 
 from tests.stress.torture.death import Kill, Moment
-from tests.stress.torture.rounds import Report, Round, run
+from tests.stress.torture.rounds import SCENARIOS, Report, Round, run
 
 ENOUGH = 10
 """After how many failures a stage is given up."""
@@ -79,37 +79,37 @@ class Stage:
         """Print the line of this stage."""
         print(f"{self.name}: {what} ({time.monotonic() - began:.0f} s)", flush=True)
 
-    def has_outlived(self, *kills: Kill, is_of_changes: bool) -> bool:
+    def has_outlived(self, *kills: Kill, scenario: str) -> bool:
         """Whether a round has shown that the last of these kills comes after the end of its process."""
         return any(
             report.round.kills[: len(kills)] == kills and report.deaths < len(kills)
             for report in self._reports
-            if report.round.is_of_changes == is_of_changes
+            if report.round.scenario == scenario
         )
 
 
 def every_write(stage: Stage) -> bool:
-    """Kill a process at each of its writes, at each moment, in both scenarios."""
+    """Kill a process at each of its writes, at each moment, in each scenario."""
 
-    def rounds(*, is_of_changes: bool) -> Iterator[Round]:
-        has_outlived = partial(stage.has_outlived, is_of_changes=is_of_changes)
-        # The first writes make the file, which is the same in both.
-        for write in count(5 if is_of_changes else 1):
+    def rounds(scenario: str) -> Iterator[Round]:
+        has_outlived = partial(stage.has_outlived, scenario=scenario)
+        # The first writes make the file, which is the same in all.
+        for write in count(5 if scenario else 1):
             # How much the queue writes at once differs a little from one time to the next.
             if all(has_outlived(Kill(write - less, Moment.BEFORE)) for less in range(1, 6)):
                 return
-            yield from (Round((Kill(write, moment),), is_of_changes=is_of_changes) for moment in Moment)
+            yield from (Round((Kill(write, moment),), scenario=scenario) for moment in Moment)
 
-    has_passed = stage.play(chain(rounds(is_of_changes=True), rounds(is_of_changes=False)))
+    has_passed = stage.play(chain.from_iterable(map(rounds, SCENARIOS)))
     return has_passed and stage.left_requests > 0
 
 
 def every_recovery(stage: Stage) -> bool:
     """Kill a process now and then, the next one at each of its writes, and the one after that once more."""
 
-    def rounds(*, is_of_changes: bool) -> Iterator[Round]:
-        has_outlived = partial(stage.has_outlived, is_of_changes=is_of_changes)
-        for write in count(8 if is_of_changes else 5, 15):
+    def rounds(scenario: str) -> Iterator[Round]:
+        has_outlived = partial(stage.has_outlived, scenario=scenario)
+        for write in count(8 if scenario else 5, 15):
             first = Kill(write, stage.chance.choice(list(Moment)))
             for again in count(1):
                 if has_outlived(first):
@@ -118,9 +118,9 @@ def every_recovery(stage: Stage) -> bool:
                     break
                 for moment in (Moment.BEFORE, Moment.AFTER):
                     kills = first, Kill(again, moment), _draw(stage.chance, most=8)
-                    yield Round(kills, is_of_changes=is_of_changes)
+                    yield Round(kills, scenario=scenario)
 
-    return stage.play(chain(rounds(is_of_changes=True), rounds(is_of_changes=False)))
+    return stage.play(chain.from_iterable(map(rounds, SCENARIOS)))
 
 
 def random_scenarios(stage: Stage) -> bool:
@@ -141,10 +141,10 @@ def jobs_of_the_command(stage: Stage) -> bool:
 
 
 def model_walks(stage: Stage) -> bool:
-    """Compare whole queues with the model in long random walks."""
-    return stage.command(
-        sys.executable, "-m", "tests.generated.model", "--no-shrink", "--seed", str(stage.seed)
-    )
+    """Compare whole queues with the model in long random walks, and check other walks by the law of `in_order`."""
+    python, options = (sys.executable, "-m"), ("--no-shrink", "--seed", str(stage.seed))
+    has_passed = stage.command(*python, "tests.generated.model", *options)
+    return stage.command(*python, "tests.generated.model.order", *options) and has_passed
 
 
 def plain_calls(stage: Stage) -> bool:

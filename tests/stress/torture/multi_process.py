@@ -27,6 +27,7 @@ from tests.stress.torture.multi_process_contests import check_contests
 from tests.stress.torture.multi_process_edits import AFTER_THE_DEAD, check_edits, count_edits
 from tests.stress.torture.multi_process_member import CALLERS, CANCEL, HAVE_EFFECTS, SCRIPTS
 from tests.stress.torture.multi_process_trees import check_trees
+from tests.stress.torture.outbox import check_outbox
 
 TAKE_OVER = 2.0
 """The most seconds from the death of a consumer until a standby runs."""
@@ -57,7 +58,8 @@ END;
 """
 RUNNABLE = """
 SELECT id FROM tasks
-WHERE status IN (2, 3) OR status = 0 AND NOT held AND next_attempt_at IS NULL OR status < 4 AND type = 'note'
+WHERE status IN (2, 3) OR status = 0 AND NOT held AND next_attempt_at IS NULL
+OR status < 4 AND type IN ('note', 'send', 'split')
 """
 UNTAKEN = """
 SELECT id FROM consumer_requests WHERE state = 0
@@ -132,7 +134,7 @@ class MultiProcessLoad:
             for process in self._processes:
                 process.child.kill()
                 process.child.wait()
-        return [*findings, *self._check()]
+        return [*findings, *self._check(), *self._check_order()]
 
     async def _make_file(self):
         async with SqliteQueueStorage(self._folder / "queue.db"):
@@ -297,6 +299,11 @@ class MultiProcessLoad:
         self._until("the end of all tasks that can run", lambda: not self._select(RUNNABLE))
         self._end(signal.SIGTERM, *self._processes)
 
+    def _check_order(self):
+        lines = [line for file in self._folder.glob("*.journal") for line in journal.read(file, "order")]
+        self.counts["arrivals in order"] = sum(line["what"] == "arrival" for line in lines)
+        return check_outbox(lines, is_finished=True)
+
     def _check(self):
         if (integrity := self._select("PRAGMA integrity_check")) != [("ok",)]:
             yield f"the file is damaged: {integrity}"
@@ -324,7 +331,7 @@ class MultiProcessLoad:
         if not self.counts[AFTER_THE_DEAD]:
             yield f"there were no {AFTER_THE_DEAD}"
         for (task_id,) in self._select(
-            "SELECT id FROM tasks WHERE type NOT IN ('job', 'note') AND status != 4"
+            "SELECT id FROM tasks WHERE type NOT IN ('job', 'note', 'send', 'split') AND status != 4"
         ):
             yield f"the task {task_id} of a tree has not completed"
         effects = Counter(task_id for (task_id,) in self._select("SELECT task_id FROM effects"))

@@ -25,9 +25,11 @@ from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 from tests.stress.torture.journal import Journal
 from tests.stress.torture.multi_process_contests import keep_contesting
 from tests.stress.torture.multi_process_edits import Editor
+from tests.stress.torture.multi_process_order import keep_appending
 from tests.stress.torture.multi_process_trees import FUNCTIONS, keep_sharing
+from tests.stress.torture.outbox import Outbox
 
-CALLERS = 10
+CALLERS = 11
 GRACE = timedelta(milliseconds=50)
 
 
@@ -113,6 +115,8 @@ class Member:
         for function in FUNCTIONS:
             self.queue.register(function)
         self.editor = Editor(self)
+        self.outbox = Outbox(self.journal, lambda: chance.uniform(0, 0.1))
+        self.outbox.register(self.queue)
 
     def outcome_of(self, error):
         """Return the name of an error; "abandoned" if a stop has given up a write that outlasted its grace."""
@@ -201,8 +205,9 @@ class Member:
             group.create_task(self.report_states())
             group.create_task(keep_contesting(self, Job("plain", self.name)))
             group.create_task(keep_sharing(self))
+            group.create_task(keep_appending(self))
             group.create_task(self.editor.keep_editing())
-            for _ in range(CALLERS - 3):
+            for _ in range(CALLERS - 4):
                 group.create_task(self.keep_calling())
             while await signals.get() == signal.SIGUSR1:
                 self.is_stopped = True

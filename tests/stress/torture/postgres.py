@@ -3,6 +3,7 @@
 No acknowledged task is lost, a key is never active twice, a deposed consumer writes nothing, marked effects happen
 once, and somebody consumes within two seconds of a kill and within 30 of a silent partition. Just after an outage, a
 standby first leaves the consumer three seconds to come back, so a kill may then take that much longer.
+The tasks with `in_order` keep their order, also if they are appended in transactions that stay open for a while.
 
 Triggers record each commit, independently of the adapter. That record is compared with the journals of the processes.
 The seed repeats the events, but not the timing.
@@ -122,6 +123,8 @@ class FiveProcesses:
             )
         for line in lines:
             self.counts["acknowledged enqueues"] += line["kind"] == "acknowledged"
+            if line["kind"] == "enqueue" and line["options"].get("in_order"):
+                self.counts["appends in transactions" if line["isolation"] else "other appends"] += 1
             self.counts["rollbacks"] += line["kind"] == "rollback"
             self.counts["cancels, retries and purges"] += line.get("outcome") == "done"
             self.counts["second effects refused"] += line.get("error") == "EffectDoneError"

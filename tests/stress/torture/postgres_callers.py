@@ -15,6 +15,9 @@ from tests.stress.torture.postgres_handlers import InCoroutine, InThread
 CONTEST_EVERY = 0.5
 """Seconds on the monotonic clock, which all processes share."""
 
+GROUP_EVERY = 2
+"""Seconds on that clock after which all append to a new group."""
+
 KEYS = 4
 """So few that a retry often meets an enqueue with its key."""
 
@@ -34,6 +37,7 @@ class Callers:
         """Call until the run finishes."""
         await asyncio.gather(
             self._repeat(lambda: CONTEST_EVERY - time.monotonic() % CONTEST_EVERY, self._contest),
+            self._repeat(lambda: self._chance.uniform(0, 1.6), self._append),
             self._repeat(
                 lambda: self._chance.uniform(0, 0.8), self._plain, self._chain, self._join, self._join
             ),
@@ -67,6 +71,14 @@ class Callers:
         else:
             # Without steps: they would rightly run again when the key comes back after a purge. A marker stays.
             await self._enqueue(script="whole", key=f"once-{turn // 12}")
+
+    async def _append(self):
+        await self._enqueue(
+            length=self._chance.choice([1, 1, 2]),
+            script=self._chance.choice(["whole", "whole", "flaky", "flaky", "failing"]),
+            group=f"item-{int(time.monotonic() / GROUP_EVERY)}",
+            in_order=True,
+        )
 
     async def _cancel(self):
         for task_id in await self._some(1, "pending", "waiting", "running"):
@@ -114,9 +126,11 @@ class Callers:
         self._note("enqueue", call=call, labels=labels, options=options, isolation=level and level.name)
 
         async def store(target):
-            if length > 1:
+            if length > 1 and "in_order" not in options:
                 return await target.enqueue_chain(jobs)
-            return [await target.enqueue(jobs[0], **options)]
+            if length > 1 and level is None:
+                return await target.enqueue_all(jobs, **options)
+            return [await target.enqueue(job, **options) for job in jobs]
 
         if level is None:
             ids = await store(self._queue)

@@ -4,11 +4,12 @@ from collections import Counter, defaultdict
 
 from tests.stress.torture.postgres_audit import ACTIVE, OF_THE_CONSUMER
 from tests.stress.torture.postgres_handlers import PARTS
+from tests.stress.torture.postgres_order import order
 
 
 def check_all(record, lines):
     """Yield all findings, each with the name of its check."""
-    for check in (consumers, keys, histories, enqueues, steering, effects, errors):
+    for check in (consumers, keys, histories, enqueues, steering, effects, order, errors):
         for finding in check(record, lines):
             yield f"{check.__name__}: {finding}"
 

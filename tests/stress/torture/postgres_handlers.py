@@ -3,13 +3,14 @@
 import asyncio
 import time
 from contextlib import contextmanager
+from itertools import count
 
 import attrs
 
 from durable_queue.postgres import PostgresEffects
 from tests.stress.torture.postgres_connections import LEVELS
 
-PARTS = {"whole": ["whole"], "steps": ["first", "second"], "failing": []}
+PARTS = {"whole": ["whole"], "flaky": ["whole"], "steps": ["first", "second"], "failing": []}
 """The effects of each script."""
 
 _EFFECT = "INSERT INTO audit.effects VALUES (%s, %s)"
@@ -36,6 +37,7 @@ class ScriptedError(Exception):
 class Handlers:
     def __init__(self, member):
         self._member, self._chance = member, member.chance
+        self._numbers = count()
 
     def register(self, queue):
         for kind, handler in (InCoroutine, self._in_coroutine), (InThread, self._in_thread):
@@ -57,7 +59,7 @@ class Handlers:
             await asyncio.sleep(self._moment())
 
         with self._attempt(job, context):
-            if job.script == "whole":
+            if job.script != "steps":
                 await make("whole")
             else:
                 await context.step("first", make, "first")
@@ -75,7 +77,7 @@ class Handlers:
             time.sleep(self._moment())
 
         with self._attempt(job, context):
-            if job.script == "whole":
+            if job.script != "steps":
                 make("whole")
             else:
                 context.call(context.step("first", make, "first"))
@@ -84,14 +86,21 @@ class Handlers:
 
     @contextmanager
     def _attempt(self, job, context):
-        self._member.journal.note("attempt", task=context.task_id, label=job.label, script=job.script)
+        which = {"member": self._member.name, "number": next(self._numbers)}
+        self._member.journal.note(
+            "attempt", task=context.task_id, label=job.label, script=job.script, **which
+        )
         if job.script == "failing":
             raise ScriptedError
+        if job.script == "flaky" and context.attempt == 1:
+            raise OSError("as scripted")
         try:
             yield
         except Exception as error:
             self._member.note_error("a handler", error)
             raise
+        finally:
+            self._member.journal.note("left", **which)
 
     def _before(self):
         """Return the seconds of work before an effect; now and then more than a take-over needs."""

@@ -22,6 +22,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.stress.torture.death import Death
 from tests.stress.torture.jobs import Handlers, Job
 from tests.stress.torture.journal import Journal, last_time, read
+from tests.stress.torture.outbox import Outbox
 
 SECOND = timedelta(seconds=1)
 HOUR = timedelta(hours=1)
@@ -37,6 +38,7 @@ class ProcessRun:
         clock: moved by the script alone, and never back behind what an earlier process run has seen.
         ids: the id of each task by the name of its job; of one that was folded, that of the task it stands for.
         handlers: what runs the jobs.
+        outbox: makes and runs the calls with `in_order`.
         queue: the present queue over the storage.
     """
 
@@ -48,6 +50,7 @@ class ProcessRun:
         self._storage = storage
         self._journal = journal
         self.handlers = Handlers(journal, patient=patient)
+        self.outbox = Outbox(journal)
         self._calls = count(1)
         self._following: asyncio.Task[None] | None = None
         self.renew()
@@ -56,6 +59,7 @@ class ProcessRun:
         """Make a new queue, as a program does that starts again."""
         self.queue = DurableQueue(self._storage, clock=self.clock, max_concurrent_tasks=slots)
         self.handlers.register(self.queue)
+        self.outbox.register(self.queue)
         self._journal.listen(self.queue.subscribe(buffer=1_000_000))
         self.close()
         self._following = asyncio.create_task(self._follow_retries())
@@ -85,6 +89,7 @@ class ProcessRun:
         async with SqliteQueueStorage(self._storage.path, synchronous="NORMAL") as storage:
             self.queue = DurableQueue(storage, clock=self.clock)
             self.handlers.register(self.queue)
+            self.outbox.register(self.queue)
             yield
             await self.queue.close()
         self.queue = consumer

@@ -22,13 +22,14 @@ from pathlib import Path
 import attrs
 
 from durable_queue._core.scheduling import GROUP as SCHEDULES
-from tests.stress.torture import changes_invariants, invariants
+from tests.stress.torture import changes_invariants, invariants, outbox
 from tests.stress.torture.changes_scenario import finish_changes, play_changes
 from tests.stress.torture.death import Death, Kill
 from tests.stress.torture.history import History
 from tests.stress.torture.jobs import TREE
 from tests.stress.torture.journal import read
 from tests.stress.torture.look import Look, look
+from tests.stress.torture.order_scenario import finish_order, play_order
 from tests.stress.torture.process_run import Script, finish, run_process
 from tests.stress.torture.random_scenario import play_random
 from tests.stress.torture.scenario import play
@@ -37,7 +38,13 @@ LONGEST = 60
 """Seconds after which a process that hangs is ended."""
 
 _SEED = "seed:"
-_CHANGES = "changes"
+
+SCENARIOS = {
+    "order": (play_order, finish_order),
+    "changes": (play_changes, finish_changes),
+    "": (play, finish),
+}
+"""The scripts of those that are written down. The general one has no name."""
 
 
 @attrs.frozen
@@ -47,31 +54,30 @@ class Round:
     Attributes:
         kills: one for each process, in order; the one after the last is not killed.
         seed: what the scenario is drawn from; None for one that is written down.
-        is_of_changes: whether that is `changes_scenario`.
+        scenario: the name of that one in `SCENARIOS`.
     """
 
     kills: tuple[Kill, ...] = ()
     seed: int | None = None
-    is_of_changes: bool = False
+    scenario: str = ""
 
     def __str__(self) -> str:
-        scenario = [_CHANGES] * self.is_of_changes if self.seed is None else [f"{_SEED}{self.seed}"]
-        return " ".join([*map(str, self.kills), *scenario])
+        scenario = self.scenario if self.seed is None else f"{_SEED}{self.seed}"
+        return " ".join([*map(str, self.kills), scenario]).strip()
 
     @classmethod
     def parse(cls, text: str) -> Round:
         """Read what `str` has made."""
-        kills, _, seed = text.removesuffix(_CHANGES).partition(_SEED)
-        return cls(
-            tuple(map(Kill.parse, kills.split())), int(seed) if seed else None, text.endswith(_CHANGES)
-        )
+        scenario = next(name for name in SCENARIOS if text.endswith(name))
+        kills, _, seed = text.removesuffix(scenario).partition(_SEED)
+        return cls(tuple(map(Kill.parse, kills.split())), int(seed) if seed else None, scenario)
 
     @property
     def scripts(self) -> tuple[Script, Script]:
         """What the first process does, and what each later one does."""
         if self.seed is not None:
             return partial(play_random, seed=self.seed), finish
-        return (play_changes, finish_changes) if self.is_of_changes else (play, finish)
+        return SCENARIOS[self.scenario]
 
 
 @attrs.frozen
@@ -151,9 +157,11 @@ def _play(round_: Round, folder: Path) -> None:
         now = look(folder / "queue.db", folder / f"look-{number}")
         left_requests += now.open_requests > 0
         findings += _judge(folder, before, now)
-        if before is not None and not is_killed:
+        is_finished = before is not None and not is_killed
+        findings += outbox.check_outbox(read(folder / "journal", "order"), is_finished=is_finished)
+        if is_finished:
             findings += invariants.everything_has_ended(now.stored)
-        if findings or (before is not None and not is_killed):
+        if findings or is_finished:
             break
         before = now
     writes = [line["writes"] for line in read(folder / "journal") if line["kind"] in {"death", "end"}]
@@ -170,7 +178,11 @@ def _judge(folder: Path, before: Look | None, now: Look) -> Iterator[str]:
     yield from now.faults
     history = History(read(folder / "journal"), now.stored)
     # The general invariants know only the jobs that the journal has enqueued.
-    jobs = {id_: task for id_, task in now.stored.items() if task.group not in (TREE, SCHEDULES)}
+    jobs = {
+        id_: task
+        for id_, task in now.stored.items()
+        if task.group not in (TREE, SCHEDULES) and task.type not in outbox.TYPES
+    }
     for checks, stored in (invariants.INVARIANTS, jobs), (changes_invariants.INVARIANTS, now.stored):
         for invariant in checks:
             yield from (f"{invariant.__name__}: {finding}" for finding in invariant(history, stored))

@@ -25,18 +25,19 @@ IN_RECOVERY = [
 ]
 # The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
 OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
+IN_ORDER = [f"{write}:after order" for write in (9, 14, 19, 29, 38)]
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 @pytest.mark.parametrize(
     ("rounds", "deaths"),
-    [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7)],
-    ids=["at work", "in recovery", "of changes"],
+    [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7), (IN_ORDER, 5)],
+    ids=["at work", "in recovery", "of changes", "in order"],
 )
 def test_a_process_that_is_killed_at_a_write_loses_nothing(
     tmp_path: Path, rounds: list[str], deaths: int
 ) -> None:
-    """S7.2, S4.7, S2.1, S3.2: SIGKILL just before or after a commit, also during recovery and the one after it.
+    """S7.2, S4.7, S2.1, S3.2, S32.1: SIGKILL just before or after a commit, also during recovery and the next one.
 
     `invariants.py` has what is checked after each kill, and once the last process has ended what all have begun.
     """

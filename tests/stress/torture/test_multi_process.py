@@ -23,6 +23,7 @@ def test_each_call_takes_effect_once_while_processes_are_killed_and_restarted(tm
     assert load.counts["contested calls"]
     assert load.counts["shared results"]
     assert load.counts["attempts of notes"]
+    assert load.counts["arrivals in order"]
 
 
 @pytest.mark.parametrize(
