@@ -13,7 +13,8 @@ from durable_queue._core.claims import MAX_SKIPPED
 from durable_queue._core.dependencies import DependencyState, read_states, state_of
 from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
-from durable_queue._core.ordering import first_in_line, is_in_line
+from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.ordering import failed_before, first_in_line, is_in_line
 from durable_queue._core.precedence import Ahead, may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.repairs import dropped_start_of, repair_of
@@ -104,6 +105,8 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     task = await tx.require(task_id)
     explained = await _explain(tx, task, situation)
     steps = await tx.step_names(task)
+    if task.in_order and task.status in REOPENABLE and (earlier := await failed_before(tx, task)):
+        explained = attrs.evolve(explained, would_pass=earlier.id)
     repair = await repair_of(tx, task)
     dropped_start = await dropped_start_of(tx, repair.retries)
     explained = attrs.evolve(explained, steps=tuple(steps), dropped_start=dropped_start, **repair._asdict())

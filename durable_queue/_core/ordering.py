@@ -105,6 +105,12 @@ async def passed_among(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str
     return passed
 
 
+async def failed_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Return the nearest earlier task that has failed, and that can be retried only until this one passes it."""
+    earlier = await _nearest(tx, task, {FAILED}, backwards=True)
+    return None if earlier is None or await passed_among(tx, [earlier]) else earlier
+
+
 async def kept_for_order(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, str]:
     """Return, for each of these tasks that is the first completed one after a dead letter, the id of that letter.
 

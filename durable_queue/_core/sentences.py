@@ -110,7 +110,13 @@ def named_ids(explanation: Explanation) -> list[str]:
     """Return the ids of the tasks that `render` names."""
     paths = [reason.task_ids for reason in explanation.reasons if reason.task_ids]
     ends = [path[end] for path in paths for end in (0, -1)]
-    ids = [explanation.task_id, *ends, explanation.fresh_retry, explanation.outdated_by]
+    ids = [
+        explanation.task_id,
+        *ends,
+        explanation.fresh_retry,
+        explanation.outdated_by,
+        explanation.would_pass,
+    ]
     ids += [reason.closed_by for one in (explanation, explanation.cause) if one for reason in one.reasons]
     return list(dict.fromkeys(filter(None, ids)))
 
@@ -144,6 +150,11 @@ def render(explanation: Explanation, style: Style = PLAIN) -> str:
     if explanation.steps:
         parts.append(_steps_sentence(explanation.steps))
     if explanation.status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
+        if explanation.would_pass and explanation.would_pass not in explanation.retries:
+            earlier = _name(explanation.would_pass, None, style)
+            parts.append(
+                f"Retry the whole group if the earlier {earlier} is still wanted, or this task outdates it."
+            )
         parts.append(_retry_sentence(explanation, style))
     if explanation.dropped_start is not None:
         parts.append(_early_start_sentence(explanation, style.format_time(explanation.dropped_start)))
