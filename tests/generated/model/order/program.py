@@ -1,0 +1,251 @@
+"""The program that a walk drives: its queues, and functions that end when they are told to."""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AsyncExitStack
+from datetime import timedelta
+from itertools import count
+from typing import Any, NamedTuple
+
+from durable_queue import (
+    Call,
+    DeadReason,
+    DurableQueue,
+    DurableQueueError,
+    ManualGate,
+    RetryPolicy,
+    RunState,
+    StoredTask,
+    TaskContext,
+    TaskStatus,
+    task,
+)
+from durable_queue.encryption import Keys, new_key
+from durable_queue.serialization import make_converter
+from durable_queue.testing import WRITES, FlakyStorage, crash
+from tests.generated.model.order.law import Witness
+from tests.generated.model.order.steps import ENDINGS, ENQUEUES, MINUTE, Act, New, Step
+from tests.generated.model.sides import Clock, OpenStorage
+from tests.helpers.settling import settle
+
+NOT_MADE = "not made"
+"""The answer to an act that does not fit the state of the queue."""
+
+_CONVERTER = make_converter()
+_FUNCTIONS = {
+    "once": {"rerun_interrupted": False},
+    "twice": {"retry_policy": RetryPolicy.fixed(max_attempts=2, delay=MINUTE)},
+    "gated": {"retry_policy": RetryPolicy.fixed(max_attempts=math.inf, delay=MINUTE), "requires": ["gate"]},
+    "quick": {},
+}
+
+
+class Setting(NamedTuple):
+    slots: int
+    retention: int | None
+    is_encrypted: bool
+
+
+class Program:
+    """A consumer, a second queue, and a third whose enqueue stays uncommitted for some steps.
+
+    Attributes:
+        is_finishing: whether all functions return at once, as ``quick`` always does.
+    """
+
+    def __init__(self, setting: Setting, witness: Witness, open_storage: OpenStorage, stack: AsyncExitStack):
+        self.clock, self.gate = Clock(), ManualGate()
+        self.is_finishing = False
+        self._setting, self._witness = setting, witness
+        self._open_storage, self._stack = open_storage, stack
+        self._keys = Keys([new_key()]) if setting.is_encrypted else None
+        self._functions = {kind: self._function(kind) for kind in _FUNCTIONS}
+        # Ids that do not sort as they were made, and are the same when a walk is repeated.
+        self._ids = (f"t{number * 7919 % 10007}" for number in count(1))
+        self._id_of: dict[str, str] = {}
+        self._endings: dict[str, asyncio.Future[Act]] = {}
+        self._uncommitted: tuple[Callable[[], None], Awaitable[Any]] | None = None
+
+    async def open(self) -> None:
+        self._storage, second, self._slow_storage = [
+            FlakyStorage(await self._stack.enter_async_context(self._open_storage())) for _ in range(3)
+        ]
+        self._second, self._slow = self._make_queue(second), self._make_queue(self._slow_storage)
+        self._stack.push_async_callback(self._close)
+        self.queue = self._make_queue(self._storage)
+        await self.queue.start()
+
+    async def _close(self) -> None:
+        await self._commit()
+        for queue in self._slow, self._second, self.queue:
+            await queue.close(grace=0)
+
+    def _make_queue(self, storage: FlakyStorage) -> DurableQueue:
+        return DurableQueue(
+            storage,
+            tasks=self._functions.values(),
+            gates={"gate": self.gate},
+            clock=self.clock,
+            max_concurrent_tasks=self._setting.slots,
+            retention=self._setting.retention,
+            encryption=self._keys,
+            storage_retry_delay=0,
+            id_generator=self._ids.__next__,
+            converter=_CONVERTER,
+        )
+
+    @property
+    def is_started(self) -> bool:
+        return self.queue.run_state is RunState.RUNNING
+
+    def may_start(self, record: StoredTask) -> bool:
+        """Whether a task has a slot, and waits for no time, release or gate."""
+        return (
+            len(self._witness.listed.having(TaskStatus.RUNNING)) < self._setting.slots
+            and (record.next_attempt_at is None or record.next_attempt_at <= self.clock.now())
+            and not record.held
+            and (record.type != "gated" or self.gate.is_open)
+        )
+
+    async def take(self, step: Step) -> tuple[list[Any], list[StoredTask]]:
+        """Return the answer or the error of each act, and all tasks once the queue rests."""
+        answers = asyncio.gather(*(_outcome(self._act(act)) for act in step))
+        await settle()
+        while not answers.done():
+            self.clock.poll()
+            await asyncio.wait([answers], timeout=0.002)
+        await self.rest()
+        self._storage.clear()
+        records = await self._second.get_tasks()
+        self._id_of = {record.payload["name"]: record.id for record in records}
+        return answers.result(), records
+
+    async def rest(self) -> None:
+        await settle()
+        self.clock.poll()
+        await settle()
+
+    async def _act(self, act: Act) -> Any:
+        match act.verb:
+            case "pass time":
+                self.clock.advance(timedelta(**act.options))
+            case "set clock back":
+                self.clock.set(self.clock.now() - timedelta(**act.options))
+            case "switch gate":
+                (self.gate.close if self.gate.is_open else self.gate.open)()
+            case "stop":
+                await self.queue.stop(grace=0)
+            case "start" if not self.is_started:
+                await self.queue.start()
+            case "crash" if self.is_started:
+                await crash(self.queue)
+                self.queue = self._make_queue(self._storage)
+            case "begin enqueue" if self._uncommitted is None:
+                release = self._slow_storage.gate("apply").release
+                self._uncommitted = release, asyncio.create_task(_outcome(self._enqueue(self._slow, act)))
+            case "commit" if self._uncommitted is not None:
+                await self._commit()
+            case "start" | "crash" | "begin enqueue" | "commit":
+                return NOT_MADE
+            case _:
+                if act.way in ("write lost", "answer lost"):
+                    self._storage.fail(WRITES, after_commit=act.way == "answer lost")
+                return self._end(act) if act.verb in ENDINGS else await self._ask(act)
+        return None
+
+    async def _commit(self) -> None:
+        if self._uncommitted is not None:
+            (release, enqueue), self._uncommitted = self._uncommitted, None
+            release()
+            await enqueue
+            self._slow_storage.clear()
+
+    def _end(self, act: Act) -> str | None:
+        ending = self._endings.pop(act.target, None)
+        return NOT_MADE if ending is None or ending.done() else ending.set_result(act)
+
+    async def _ask(self, act: Act) -> Any:
+        can_go_elsewhere = act.verb in ENQUEUES or self._storage.consumer_mailbox is not None
+        queue = self._second if act.way == "elsewhere" and can_go_elsewhere else self.queue
+        listed = self._witness.listed
+        match act.verb:
+            case _ if act.verb in ENQUEUES:
+                return await self._enqueue(queue, act)
+            case "purge" | "purge dead":
+                return await queue.purge(**act.options)
+            case "replay all":
+                return await queue.replay(**act.options | {"reason": DeadReason(act.options["reason"])})
+            case "retry_group" if any(listed[call].cancel_requested for call in listed.active):
+                # It would wait for a function that only a later step ends.
+                return NOT_MADE
+            case "retry_group" | "cancel_group":
+                return await getattr(queue, act.verb)(act.target)
+        if act.target not in self._id_of:
+            return NOT_MADE
+        return await getattr(queue, act.verb)(self._id_of[act.target], **act.options)
+
+    async def _enqueue(self, queue: DurableQueue, act: Act) -> Any:
+        members = list(self._members(act))
+        if act.verb in ("enqueue", "begin enqueue"):
+            [(call, options)] = members
+            return await queue.enqueue(call, **options)
+        return await getattr(queue, act.verb)([call.options(**options) for call, options in members])
+
+    def _members(self, act: Act) -> Iterator[tuple[Call, dict[str, Any]]]:
+        """Tell the witness of the calls that an act enqueues or spawns, and yield each with its options."""
+        ahead = ()
+        for name, kind, options in act.new:
+            needs = tuple(other for other in options.get("depends_on", ()) if other in self._id_of)
+            links = ahead[-1:] if act.verb == "enqueue_chain" else ()
+            order = options["group"] if options.get("in_order") else None
+            self._witness.hear(name, order=order, needs=needs + links, ahead=ahead)
+            ahead += (name,)
+            yield (
+                self._functions[kind].bind(name),
+                options | {"depends_on": [self._id_of[one] for one in needs]},
+            )
+
+    def _function(self, kind: str):
+        @task(type=kind, **_FUNCTIONS[kind])
+        async def function(name: str, taken: Any = None) -> Any:
+            with self._witness.watching(name, await self._second.get_tasks()):
+                if kind == "quick" or self.is_finishing:
+                    return None
+                # It ignores a request to stop, so that a cancelled tree stays at work.
+                self._endings[name] = asyncio.get_running_loop().create_future()
+                return self._obey(await self._endings[name])
+
+        return function
+
+    def _obey(self, act: Act) -> Any:
+        match act.verb:
+            case "raise":
+                raise OSError(act.target)
+            case "postpone":
+                TaskContext.current().postpone(delay=MINUTE)
+            case "spawn":
+                for call, options in self._members(act):
+                    TaskContext.current().spawn(call, **options)
+            case "return children":
+                return self._outputs(act.target, act.new)
+        return None
+
+    def _outputs(self, parent_name: str, children: tuple[New, ...]) -> list[Any]:
+        parent, outputs = self._witness.calls[parent_name], {}
+        for name, kind, given in children:
+            options = dict(given)
+            takes, is_tolerated = options.pop("takes", None), options.pop("is_tolerated", False)
+            needs = (takes,) if takes in outputs else ()
+            self._witness.hear(name, parent=parent, owner=None if "key" in options else parent, needs=needs)
+            call = self._functions[kind].bind(name, outputs.get(takes)).options(**options)
+            outputs[name] = call.output_or(None) if is_tolerated else call.output
+        parent.needs += tuple(outputs)
+        return list(outputs.values())
+
+
+async def _outcome(call: Awaitable[Any]) -> Any:
+    try:
+        return await call
+    except DurableQueueError as error:
+        return error
