@@ -10,6 +10,8 @@ async def play_order(run: ProcessRun) -> None:
     await send_a_backlog(run)
     await cancel_and_retry(run)
     await append_with_the_clock_set_back(run)
+    # The start of the next process would repair a task that was left waiting.
+    assert not await run.queue.get_tasks(status="waiting")
 
 
 async def finish_order(run: ProcessRun) -> None:
@@ -43,8 +45,9 @@ async def cancel_and_retry(run: ProcessRun) -> None:
 
 
 async def append_with_the_clock_set_back(run: ProcessRun) -> None:
-    """Append through another queue. The cancel makes the last task look for its place."""
-    await run.outbox.append(run.queue, ITEM, {"j": "plain", "k": "flaky"}, delay=SECOND)
+    """Append through another queue. Each cancel makes the next task look for its place."""
+    await run.outbox.append(run.queue, ITEM, {"j": "flaky", "unwanted": "plain", "k": "flaky"}, delay=SECOND)
+    await run.outbox.cancel(run.queue, ITEM, "unwanted")
     run.clock.set(run.clock.now() - 5 * SECOND)
     async with run.as_guest():
         await run.outbox.append(run.queue, ITEM, {"l": "plain", "m": "plain"})
