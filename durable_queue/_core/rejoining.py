@@ -30,7 +30,8 @@ async def rejoin_order(tx: Transaction, mark: int) -> None:
         await _check_first(tx, parent)
     await _check_not_passed(tx, [*waiting, *parents])
     for task in tasks:
-        if task.has_ordered_owner and not task.status.is_terminal:
+        # A fresh retry has only cut off the children that are stopping. `Successors` makes their parent wait for them.
+        if task.has_ordered_owner and not (task.status.is_terminal or task.cancel_requested):
             await _check_owner_active(tx, task)
     await settle(tx, await evaluate_waiting(tx, waiting))
 

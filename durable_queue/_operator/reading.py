@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
+from datetime import datetime
 from typing import NamedTuple
 
 from durable_queue._core.family import QUERY_COST
+from durable_queue._core.surveying import survey_from_outside
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import CorruptRecordError
+from durable_queue.health import Survey
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import TaskFilter
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -74,6 +77,11 @@ def reading_transaction(queue: DurableQueue) -> Transaction:
     """Return a transaction through which a rule can read the queue's storage. It is never written."""
     engine = engine_of(queue)
     return Transaction(engine.storage, engine.clock.now())
+
+
+async def survey_of(queue: DurableQueue, now: datetime) -> Survey:
+    """Return the counts of the unfinished tasks, without asking the consumer."""
+    return await survey_from_outside(engine_of(queue).storage, now)
 
 
 def _size_of(task: StoredTask) -> int:

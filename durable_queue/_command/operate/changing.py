@@ -242,6 +242,9 @@ async def _named(store: Store, options: Namespace, flag: str | None = None) -> l
         raise CommandError(f"--type needs --{flag}")
     await store.select_group(options.group)
     tasks = [await store.find(text) for text in options.tasks]
+    if any(task.in_order for task in tasks):
+        # Otherwise a cancel would start the next named task, and a retry would pass an earlier one.
+        tasks.sort(key=lambda task: (task.created_at, task.sequence), reverse=options.command == "cancel")
     return list({task.id: task for task in tasks}.values())
 
 

@@ -239,9 +239,11 @@ def related_ids(tasks: Collection[StoredTask]) -> set[str]:
 def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: Family | None = None) -> str:
     """Return the names of a task's unfinished dependencies, or the number of all if `related` lacks some."""
     if task.outlasts:
-        return "the rest of its tree, before it gives up its key"
+        return "the rest of its tree" + ("" if task.in_order else ", before it gives up its key")
     if turn := _turn_of(task, related):
         return f"its turn, after {some_of(turn)}"
+    if task.in_order and not task.depends_on:
+        return "its turn"
     if task.children is not None or _is_for_inputs(family):
         return describe_family(family) if family else "its children"
     needed = [related[one] for one in task.depends_on if one in related]

@@ -11,6 +11,7 @@ from durable_queue import DurableQueueError, TaskStatus
 from durable_queue._command.operate.output import Output, describe_counts, describe_size, warn
 from durable_queue._command.operate.store import Store
 from durable_queue._operator.display import describe_count, describe_duration, describe_stopped
+from durable_queue._operator.reading import survey_of
 from durable_queue._util.storage_faults import describe_failed_write
 
 _RUN_AGAIN = "an equal call then runs again, even with cache_by"
@@ -23,7 +24,7 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
         return report_check(store, out, problems=damage)
     now = datetime.now(UTC)
     survey, counts, consumer = (
-        await store.storage.survey(now),
+        await survey_of(store.queue, now),
         await store.counts(),
         await store.queue.consumer(),
     )

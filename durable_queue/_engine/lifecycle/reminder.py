@@ -6,6 +6,7 @@ import asyncio
 import logging
 from contextlib import suppress
 
+from durable_queue._core.surveying import survey_from_outside
 from durable_queue._engine.loop.parts import Parts
 from durable_queue.errors import StorageError
 
@@ -48,7 +49,7 @@ class StartReminder:
         with suppress(StorageError):
             holder = None if mailbox is None else await mailbox.consumer()
             if (holder is None or holder.is_borrowed) and (
-                await storage.survey(self._parts.clock.now())
+                await survey_from_outside(storage, self._parts.clock.now())
             ).ready:
                 logger.warning(
                     "tasks are ready, but nothing runs them; call start() on the queue, or use it in a with "

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from durable_queue._core.failures import reason_of, status_of
+from durable_queue._core.surveying import survey_from_outside
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.tree_counts import tasks_of_tree
@@ -159,7 +160,10 @@ class Queries:
         """Return the fields of `QueueHealth` that come from the storage; or none of them, and the fault."""
         now = self._parts.clock.now()
         try:
-            found = attrs.asdict(await self._parts.storage.survey(now))
+            storage, is_consumer = self._parts.storage, self._parts.status.is_started
+            found = attrs.asdict(
+                await (storage.survey(now) if is_consumer else survey_from_outside(storage, now))
+            )
             since, _ = found.pop("ready_since"), found.pop("running")
             return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}, None
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage

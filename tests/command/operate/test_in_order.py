@@ -50,3 +50,19 @@ def test_why_says_if_a_retry_would_outdate_an_earlier_failure(cli):
 
     assert "whole group if the earlier one is still wanted" in " ".join(cli("why q.db two").out.split())
     assert "earlier" not in cli("why q.db one").out
+
+
+def test_named_tasks_are_retried_in_their_order(cli):
+    """S32.5."""
+    store_line(one="failed", two="failed")
+
+    assert cli("retry q.db two one").status == 0
+    assert states() == {"one": "pending", "two": "waiting"}
+
+
+def test_check_notices_that_no_consumer_takes_the_first_task(cli):
+    """S32.8."""
+    store_line(one="waiting", two="waiting")
+
+    assert "oldest ready task waits" in cli("check q.db --max-age 1s").out
+    assert "needs its turn" in cli("list q.db").out

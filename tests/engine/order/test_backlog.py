@@ -83,3 +83,15 @@ async def test_the_retry_of_a_whole_line_is_linear(outbox):
             return calls()
 
     assert await work_with(800) < 10 * await work_with(100)
+
+
+@atomic_only
+async def test_without_a_consumer_the_first_task_ages_as_a_ready_one(idle_outbox, clock):
+    """S32.8."""
+    await fill(idle_outbox, 3)
+    await idle_outbox.add("a", group="later", delay=2 * HOUR)
+    clock.advance(HOUR)
+
+    health = await idle_outbox.queue.health()
+
+    assert (health.ready, health.oldest_ready_age) == (1, HOUR)

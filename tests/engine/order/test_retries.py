@@ -148,3 +148,17 @@ async def test_a_tolerated_failure_does_not_block_the_retry_of_the_group(outbox)
     assert await outbox.queue.retry_group("item") == 1
 
     assert await outbox.sent() == "abb"
+
+
+async def test_a_fresh_retry_waits_for_the_old_child_that_is_stopping(outbox):
+    """S32.1."""
+    go_on, parent = outbox.stall("a"), await outbox.add(outbox.send_all.bind(["a"]))
+    await outbox.began["a"].wait()
+    await outbox.queue.cancel(parent)
+
+    await outbox.queue.retry(parent, fresh=True)
+
+    assert await outbox.sent_so_far() == "a"
+    assert (await outbox.queue.get_task(parent)).attempts == 0
+    go_on.set()
+    assert await outbox.sent() == "aa"

@@ -1,0 +1,39 @@
+"""Counts the unfinished tasks for a program that is not the consumer (S32.8).
+
+Only the consumer brings a task with `in_order` to the front. If the consumer has died, such a task stays waiting, and
+no alert about the age of ready tasks would ever fire.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import attrs
+
+from durable_queue._core.ordering import first_in_line, is_in_line
+from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import WAITING, unblock
+from durable_queue.health import Survey
+from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.storage._ordering import is_eligible, ready_since
+
+_MOST_READ = 100
+
+
+async def survey_from_outside(storage: StorageBoundary, now: datetime) -> Survey:
+    """Return a survey. If no task is stored as ready, the oldest that wait only for a consumer count as ready."""
+    survey = await storage.survey(now)
+    if survey.ready or not survey.waiting:
+        return survey
+    tx = Transaction(storage, now)
+    times = [
+        ready_since(task)
+        for task in filter(is_in_line, await storage.get_by_status(WAITING, limit=_MOST_READ))
+        if not task.depends_on and is_eligible(unblock(task, now), now) and not await first_in_line(tx, task)
+    ]
+    return attrs.evolve(
+        survey,
+        ready=len(times),
+        waiting=max(0, survey.waiting - len(times)),
+        ready_since=min(times, default=None),
+    )
