@@ -36,7 +36,7 @@ from durable_queue.errors import (
 )
 from durable_queue.events import TaskEnqueued
 from durable_queue.storage._ordering import dependencies_first
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 _NOT_STORED = frozenset({None})
 _ACTIVE = DependencyState(TaskStatus.WAITING, "")
@@ -144,7 +144,7 @@ async def admit(
         await admission.revive_asked_for(idle, spawner)
         await admission.revive_inputs(idle)
     if admission.ordered and _may_advance(tx, access):
-        await admission.advance_ordered()
+        await admission.advance_ordered(access)
     return admission.id_of
 
 
@@ -311,10 +311,15 @@ class _Admission:
         waiting = [task for task in (await tx.get_many(takers)).values() if task.status is TaskStatus.WAITING]
         await settle(tx, await evaluate_waiting(tx, waiting))
 
-    async def advance_ordered(self) -> None:
+    async def advance_ordered(self, access: Access) -> None:
         """Evaluate the new tasks with `in_order`, since nothing may be left that they wait for."""
-        tasks = await self._tx.get_many([self.id_of[name] for name in self.ordered])
-        await settle(self._tx, await evaluate_waiting(self._tx, filter(is_in_line, tasks.values())))
+        tx, ids = self._tx, [self.id_of[name] for name in self.ordered]
+        await settle(tx, await evaluate_waiting(tx, filter(is_in_line, (await tx.get_many(ids)).values())))
+        if access is not Access.CONSUMER:
+            # If another queue ended one of these before the write, no consumer might ever look at the task behind it.
+            ahead = {id_ for task in (await tx.get_many(ids)).values() for id_ in task.behind}
+            for task_id in ahead - tx.records.keys():
+                tx.reads.expect_status(task_id, ACTIVE_STATUSES)
 
 
 class _Holders:

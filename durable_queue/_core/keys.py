@@ -153,7 +153,8 @@ class Successors:
         for key, known in list(self._stopping.items()):
             ids = sorted(task.id for task in (await tx.get_many(known)).values() if is_stopping(task))
             for holder in await tx.key_holders(key) if ids else ():
-                if can_be_deferred(holder, ids):
+                # The front of a group may be a retried parent, whose children have to wait in its place.
+                if can_be_deferred(holder, ids) or holder.in_order:
                     for task in [holder, *[one async for one in walk(tx, [holder])]]:
                         if can_be_deferred(task, ids):
                             tx.put(transitions.defer(task, ids, tx.now))

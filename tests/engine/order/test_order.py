@@ -178,21 +178,17 @@ async def test_a_cancel_spares_no_child_that_another_task_needs(outbox):
     assert await outbox.sent() == "ab"
 
 
-async def test_a_change_that_arrives_during_the_start_is_not_forgotten(idle_outbox, storage):
-    """S32.2: the task that it is stored behind has ended since it was read."""
+async def test_a_change_that_is_stored_behind_an_ended_one_is_not_forgotten(idle_outbox, storage):
+    """S32.2: that task has ended since it was read, and no queue is started."""
     outbox, flaky = idle_outbox, FlakyStorage(storage)
     outbox.queue, client = outbox.make_queue(storage=flaky), outbox.make_queue(storage=flaky)
     first, write = await outbox.add("a"), flaky.gate("apply")
     adding = asyncio.ensure_future(client.enqueue(outbox.send.bind("b"), group="item", in_order=True))
     await write.reached()
     await outbox.queue.cancel(first)
-    recovery = flaky.gate("get_by_status")
-    starting = asyncio.ensure_future(outbox.queue.start())
-    await recovery.reached()
 
     write.release()
     await adding
-    recovery.release()
-    await starting
+    await outbox.queue.start()
 
     assert await outbox.sent() == "b"

@@ -162,3 +162,17 @@ async def test_a_fresh_retry_waits_for_the_old_child_that_is_stopping(outbox):
     assert (await outbox.queue.get_task(parent)).attempts == 0
     go_on.set()
     assert await outbox.sent() == "aa"
+
+
+async def test_a_retried_parent_waits_for_the_stopping_child_of_a_later_one(outbox):
+    """S32.6."""
+    [first] = await outbox.run(outbox.send_all.bind(["a"]), failing="a")
+    go_on, second = outbox.stall("b"), await outbox.add(outbox.send_all.bind(["b"]))
+    await outbox.began["b"].wait()
+    await outbox.queue.cancel(second)
+
+    await outbox.queue.retry(first)
+
+    assert await outbox.sent_so_far() == "ab"
+    go_on.set()
+    assert await outbox.sent() == "aba"
