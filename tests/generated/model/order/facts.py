@@ -81,5 +81,9 @@ class Listing(dict[Call, StoredTask]):
         self.dead = self.having(TaskStatus.FAILED, TaskStatus.CANCELLED)
         self.busy = list(dict.fromkeys(call.root for call in self.active))
 
+    @property
+    def has_work_below_a_dead_child(self) -> bool:
+        return any(call.is_below(child) for child in self.dead if child.owner for call in self.active)
+
     def having(self, *statuses: TaskStatus) -> list[Call]:
         return [call for call, task in self.items() if task.status in statuses]

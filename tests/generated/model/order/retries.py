@@ -65,6 +65,9 @@ class Retry:
 
     def _judge_reopened(self, call: Call) -> None:
         before, root = self._before, call.root
+        if call.owner and before[call].children and call.has_completed:
+            # Its function is not called again, and each child that was reopened is judged by itself.
+            return
         at_front = [
             one
             for one in before.active
