@@ -26,7 +26,6 @@ from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, check
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._util.templates import renamed
-from durable_queue.capabilities import Capability
 from durable_queue.errors import (
     CorruptRecordError,
     TaskAlreadyExistsError,
@@ -36,7 +35,7 @@ from durable_queue.errors import (
 )
 from durable_queue.events import TaskEnqueued
 from durable_queue.storage._ordering import dependencies_first
-from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus
 
 _NOT_STORED = frozenset({None})
 _ACTIVE = DependencyState(TaskStatus.WAITING, "")
@@ -143,8 +142,9 @@ async def admit(
     if revives:
         await admission.revive_asked_for(idle, spawner)
         await admission.revive_inputs(idle)
-    if admission.ordered and _may_advance(tx, access):
-        await admission.advance_ordered(access)
+    # The consumer advances the tasks of other queues when it learns of them.
+    if admission.ordered and access is Access.CONSUMER:
+        await admission.advance_ordered()
     return admission.id_of
 
 
@@ -153,13 +153,6 @@ def _stands_alone(draft: Draft) -> bool:
     record = draft.record
     has_key = draft.is_keyed or record.key is not None or record.deduplication_key is not None
     return not (has_key or draft.is_input or record.depends_on or record.in_order)
-
-
-def _may_advance(tx: Transaction, access: Access) -> bool:
-    """Whether an enqueue brings its task to the front. Otherwise the consumer does, when it learns of the task."""
-    # A private storage does not tell the consumer of tasks from before its start, so the enqueue must advance them.
-    is_private = access is Access.MAY_LOCK and Capability.SHARED not in tx.storage.capabilities
-    return access is Access.CONSUMER or is_private
 
 
 def _numbered(tx: Transaction, draft: Draft, created_at: datetime, sequence: int) -> StoredTask:
@@ -311,15 +304,10 @@ class _Admission:
         waiting = [task for task in (await tx.get_many(takers)).values() if task.status is TaskStatus.WAITING]
         await settle(tx, await evaluate_waiting(tx, waiting))
 
-    async def advance_ordered(self, access: Access) -> None:
+    async def advance_ordered(self) -> None:
         """Evaluate the new tasks with `in_order`, since nothing may be left that they wait for."""
         tx, ids = self._tx, [self.id_of[name] for name in self.ordered]
         await settle(tx, await evaluate_waiting(tx, filter(is_in_line, (await tx.get_many(ids)).values())))
-        if access is not Access.CONSUMER:
-            # If another queue ended one of these before the write, no consumer might ever look at the task behind it.
-            ahead = {id_ for task in (await tx.get_many(ids)).values() for id_ in task.behind}
-            for task_id in ahead - tx.records.keys():
-                tx.reads.expect_status(task_id, ACTIVE_STATUSES)
 
 
 class _Holders:

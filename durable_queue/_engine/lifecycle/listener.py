@@ -46,6 +46,9 @@ class ConsumerListener(StorageListener):
         # The poll is due also during a start, which may be past its own look at the store.
         self._parts.timers.mark_poll_due()
         self._parts.housekeeping.note_unseen_changes(waiting)
+        if self._parts.status.is_starting:
+            # A storage that is not shared would not name these tasks again before the next start.
+            self._parts.housekeeping.review_later(waiting)
 
     def _publish(self, changes: ExternalChanges) -> None:
         if self._parts.status.is_started:

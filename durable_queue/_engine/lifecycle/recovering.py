@@ -7,11 +7,14 @@ from collections.abc import Callable
 from datetime import timedelta
 from functools import partial
 
+from durable_queue._core.ordering import is_in_line
 from durable_queue._core.recovery import recover_batch
 from durable_queue._core.transaction import Page, Transaction
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
+from durable_queue.capabilities import Capability
 from durable_queue.health import RecoveryReport
+from durable_queue.storage import pages
 from durable_queue.tasks import StoredTask, TaskStatus
 
 
@@ -54,6 +57,7 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
             parts.outages.check_watched(task, runner, is_registered=task.type in parts.registry.types)
         if after is None:
             break
+    await _review_ordered(parts)
     await parts.faults.report_unreadable(parts.storage)
     return RecoveryReport(
         at=at,
@@ -62,3 +66,12 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
         failed=statuses[TaskStatus.FAILED],
         cancelled=statuses[TaskStatus.CANCELLED],
     )
+
+
+async def _review_ordered(parts: Parts) -> None:
+    """Have the tasks with `in_order` advanced that were stored without a consumer. A shared storage names them."""
+    capabilities = parts.storage.capabilities
+    is_private = Capability.SHARED not in capabilities
+    if is_private and Capability.IN_ORDER in capabilities and await parts.storage.get_groups(1):
+        async for page in pages(parts.storage, TaskStatus.WAITING):
+            parts.housekeeping.review_later(task.id for task in page if is_in_line(task))
