@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue import ManualGate, run, task
+from durable_queue import BlockingQueue, ManualGate, run, task
 
 gate = ManualGate()
 
@@ -21,3 +21,19 @@ def test_a_function_that_may_close_its_gate_is_called_once(tmp_path, capsys):
         assert run(ask.bind(200), tmp_path / "run.db", gates={"api": gate}) == 200
 
     assert capsys.readouterr().out == "asked\n"
+
+
+@pytest.mark.medium
+def test_a_function_that_may_pause_its_queue_is_called_once(tmp_path, capsys):
+    @task(cache=True)
+    def fetch(status: int) -> int:
+        print("fetched")
+        if status == 429:
+            queue.pause()
+        return status
+
+    for _ in range(3):
+        with BlockingQueue(tmp_path / "q.db", tasks=[fetch]) as queue:
+            queue.wait(queue.enqueue(fetch.bind(200)))
+
+    assert capsys.readouterr().out == "fetched\n"

@@ -143,8 +143,8 @@ class _Search:
                 self.add(
                     attributes_of(one).get(name) for one in fields for name in ("default", "default_factory")
                 )
-        elif module_of(type(value)).startswith("durable_queue._engine."):
-            # A gate leads to the running queue. Its database changes all the time, and is no input of any call.
+        elif module_of(type(value)).startswith(("durable_queue._engine.", "durable_queue_sqlite.")):
+            # A queue or a gate leads to the queue's database. That changes all the time, and is no input of a call.
             return
         elif not is_a(value, (Path, ModuleType)):
             self.add(items_of(value))
