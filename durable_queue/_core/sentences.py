@@ -153,7 +153,7 @@ def render(explanation: Explanation, style: Style = PLAIN) -> str:
         if explanation.would_pass and explanation.would_pass not in explanation.retries:
             earlier = _name(explanation.would_pass, None, style)
             parts.append(
-                f"Retry the whole group if the earlier {earlier} is still wanted, or this task outdates it."
+                f"Retry the earlier {earlier} first if it is still wanted, or this task outdates it."
             )
         parts.append(_retry_sentence(explanation, style))
     if explanation.dropped_start is not None:

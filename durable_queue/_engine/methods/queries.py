@@ -139,7 +139,9 @@ class Queries:
 
     async def whole_health(self, reply: Reply[QueueHealth]) -> QueueHealth:
         """Return the consumer's state, or else this queue's, with the counts of the storage unless it fails."""
-        counts, count_fault = await self.survey()
+        counts, count_fault = await self.survey(
+            is_consumed=bool(reply.answer) or self._parts.status.is_started
+        )
         health = attrs.evolve(reply.answer or self.health(), consumer=reply.consumer, **counts)
         if reply.consumer and (why := reply.why_unanswered):
             warning = f"this is the stored state only: {why}"
@@ -156,13 +158,13 @@ class Queries:
             )
         return health
 
-    async def survey(self) -> tuple[dict[str, Any], str | None]:
+    async def survey(self, *, is_consumed: bool = True) -> tuple[dict[str, Any], str | None]:
         """Return the fields of `QueueHealth` that come from the storage; or none of them, and the fault."""
         now = self._parts.clock.now()
         try:
-            storage, is_consumer = self._parts.storage, self._parts.status.is_started
+            storage = self._parts.storage
             found = attrs.asdict(
-                await (storage.survey(now) if is_consumer else survey_from_outside(storage, now))
+                await (storage.survey(now) if is_consumed else survey_from_outside(storage, now))
             )
             since, _ = found.pop("ready_since"), found.pop("running")
             return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}, None

@@ -48,7 +48,7 @@ def test_why_says_if_a_retry_would_outdate_an_earlier_failure(cli):
     """S32.8."""
     store_line(old="failed", done="completed", one="failed", two="failed")
 
-    assert "whole group if the earlier one is still wanted" in " ".join(cli("why q.db two").out.split())
+    assert "the earlier one first if it is still wanted" in " ".join(cli("why q.db two").out.split())
     assert "earlier" not in cli("why q.db one").out
 
 

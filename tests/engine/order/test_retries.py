@@ -45,8 +45,8 @@ async def test_a_change_that_was_passed_is_not_retried(outbox, delay, words):
 
 @pytest.mark.parametrize("way", ["retry_group", "replay"])
 async def test_a_retry_of_many_skips_what_was_passed(outbox, way):
-    """S32.5: the children of such a task are skipped too."""
-    await outbox.run(outbox.send_all.bind(["p"]), *"abcd", failing="pacd")
+    """S32.5: the children of such a task are skipped too, by `retry_group` even if they have keys."""
+    await outbox.run(outbox.send_all.bind(["p"], way == "retry_group"), *"abcd", failing="pacd")
 
     await (
         outbox.queue.replay(reason=DeadReason.ATTEMPTS)
