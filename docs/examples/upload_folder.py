@@ -8,7 +8,6 @@ import sys
 from dataclasses import dataclass
 from datetime import timedelta
 from hashlib import sha256
-from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import quote, urlsplit
@@ -45,9 +44,7 @@ def send(task: Send, _: TaskContext) -> None:
 
 
 def is_temporary(error: BaseException) -> bool:
-    if isinstance(error, HTTPError):
-        return error.code in (429, 503)
-    return isinstance(error, (OSError, HTTPException))
+    return error.code in (429, 503) if isinstance(error, HTTPError) else isinstance(error, OSError)
 
 
 def retry_after(error: BaseException) -> timedelta | None:

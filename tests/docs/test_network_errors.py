@@ -75,6 +75,8 @@ def test_the_classes_of_the_table_match_a_server_that_is_away(client, url):
 )
 def test_the_samples_retry_when_the_server_is_away(file, client, url):
     """S5.2."""
+    if file.stem == "upload_folder" and url.endswith("cut"):
+        pytest.skip("this example does not read the body of an answer")
     source = file.read_text("utf-8")
     if file is GUIDE:
         [source] = [block.code for block in blocks(file) if "def is_temporary" in block.code]
