@@ -1554,7 +1554,9 @@ class Oracle:
             item for item in self.items.values() if item.node.deduplication_key == key and item.is_active
         ]
         while active:
-            last = next(one for one in active if not any(one.id in other.depends_on for other in active))
+            ends = [one for one in active if not any(one.id in other.depends_on for other in active)]
+            # Another queue may have given the key to a new task, because it could not end the overdue one.
+            last = ends[-1] if ends[0] in self._overdue() else ends[0]
             if last not in self._overdue():
                 return last.id
             active.remove(last)

@@ -167,3 +167,22 @@ def test_a_child_whose_write_is_repeated_may_start_before_a_task_of_another_queu
 
     # This number gives the queue one slot. The walk compares every step with the oracle.
     tell_stories([0], draw=lambda number, length: events)
+
+
+def test_an_overdue_task_whose_key_another_queue_has_taken_expires_only_when_it_is_evaluated():
+    """S8.2, S8.3: on the adapter of thirteen methods, which cannot tell when a task expires."""
+
+    def enqueue(behind=None, way=None, **options):
+        return Event("enqueue", growth=Growth([Node(name="n0", **options)], ("n0",), behind=behind), way=way)
+
+    events = [
+        enqueue(),
+        enqueue(behind=0, deduplication_key="d1", expires_in=HOUR),
+        Event("wait"),
+        enqueue(way=ELSEWHERE, deduplication_key="d1"),
+        enqueue(deduplication_key="d1"),
+        Event("return"),
+    ]
+
+    # This number gives the walk all three storages.
+    tell_stories([0], draw=lambda number, length: events)
