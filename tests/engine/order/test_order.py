@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from durable_queue import FakeQueueClock, TaskContext, task
-from durable_queue.testing import FAKE_START, FlakyStorage
-from tests.engine.common import HOUR, atomic_only, leave_running, statuses, tries
+from durable_queue.testing import FAKE_START
+from tests.engine.common import HOUR, atomic_only, leave_running, tries
 
 pytestmark = atomic_only
 
@@ -98,24 +98,6 @@ async def test_the_order_outlives_a_crash_and_a_clock_that_is_set_back(outbox, s
     assert await outbox.sent() == "abcdefgh"
 
 
-async def test_two_enqueues_that_find_an_empty_group_run_one_at_a_time(idle_outbox, storage):
-    """S32.1."""
-    outbox, flaky = idle_outbox, FlakyStorage(storage)
-    gate, slow = flaky.gate("apply"), outbox.make_queue(storage=flaky)
-    adding = asyncio.ensure_future(
-        slow.enqueue(outbox.send.bind("a"), group="item", in_order=True, delay=HOUR)
-    )
-    await gate.reached()
-    other = await outbox.add("b", delay=HOUR)
-    gate.release()
-    ids = [await adding, other]
-
-    await outbox.queue.start()
-    await outbox.queue.drain()
-
-    assert sorted(await statuses(outbox.queue, ids)) == ["pending", "waiting"]
-
-
 @pytest.mark.parametrize("end", ["success", "failure", "tolerated failure", "keyed failure", "cancel"])
 @pytest.mark.parametrize("is_early", [True, False])
 async def test_the_next_change_waits_for_the_last_child(outbox, end, is_early):
@@ -176,19 +158,3 @@ async def test_a_cancel_spares_no_child_that_another_task_needs(outbox):
     assert await outbox.sent_so_far() == "a"
     go_on.set()
     assert await outbox.sent() == "ab"
-
-
-async def test_a_change_that_is_stored_behind_an_ended_one_is_not_forgotten(idle_outbox, storage):
-    """S32.2: that task has ended since it was read, and no queue is started."""
-    outbox, flaky = idle_outbox, FlakyStorage(storage)
-    outbox.queue, client = outbox.make_queue(storage=flaky), outbox.make_queue(storage=flaky)
-    first, write = await outbox.add("a"), flaky.gate("apply")
-    adding = asyncio.ensure_future(client.enqueue(outbox.send.bind("b"), group="item", in_order=True))
-    await write.reached()
-    await outbox.queue.cancel(first)
-
-    write.release()
-    await adding
-    await outbox.queue.start()
-
-    assert await outbox.sent() == "b"

@@ -87,6 +87,12 @@ class Results(SimpleTestCase):
             )
             self.assertIn(kind.__name__, log.output[0])
 
+    def test_the_log_of_a_bad_result_blames_no_retry_if(self):
+        with self.assertLogs("durable_queue") as log:
+            result = finished(jobs.return_object)
+        [line] = [line for line in log.output if result.id in line and "(attempt 1 of 3)" in line]
+        self.assertNotIn("retry_if", line)
+
     def test_a_cancelled_task_has_failed(self):
         result = jobs.echo.enqueue()
         get_queue().cancel(result.id)
