@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
+import traceback
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import timedelta
 from functools import partial
@@ -13,6 +15,8 @@ from typing import Any
 from durable_queue.clock import Duration, QueueClock, TimerHandle, check_span
 
 __all__ = ["ManualGate", "PollingGate"]
+
+logger = logging.getLogger("durable_queue")
 
 Probe = Callable[[], bool | Awaitable[bool]]
 """A function that returns whether a `PollingGate` is open."""
@@ -80,11 +84,14 @@ class PollingGate(ManualGate):
     """A gate controlled by a probe, which is polled from the start of a queue until it stops.
 
     The gate is closed until the first result. A probe that raises, or has not returned by the next poll, closes it.
+    The log warns once if the probe raises `NameError`, `AttributeError` or `TypeError`, which point to a bug.
 
     Args:
         probe: returns whether the gate is open; a coroutine function, or a plain function that does not block.
         every: the polling interval, above zero.
     """
+
+    _has_warned = False
 
     def __init__(self, probe: Probe, *, every: Duration = timedelta(seconds=30)) -> None:
         if not callable(probe):
@@ -114,8 +121,18 @@ class PollingGate(ManualGate):
         try:
             answer = self._probe()
             is_open = bool(await answer if inspect.isawaitable(answer) else answer)
-        except Exception:  # noqa: BLE001 - a failing probe closes the gate
+        except Exception as error:  # noqa: BLE001 - a failing probe closes the gate
             is_open = False
+            if isinstance(error, NameError | AttributeError | TypeError) and not self._has_warned:
+                self._has_warned = True
+                place = traceback.extract_tb(error.__traceback__)[-1]
+                logger.warning(
+                    "a gate stays closed, because its probe has raised %s at %s:%s",
+                    type(error).__name__,
+                    place.filename,
+                    place.lineno,
+                    extra={"task_id": None, "task_type": None},
+                )
         self._set(is_open=is_open)
 
 

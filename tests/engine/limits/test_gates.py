@@ -251,6 +251,25 @@ async def test_a_probe_without_an_answer_says_closed(make_queue, clock):
 
 
 @memory_only
+@pytest.mark.parametrize(
+    ("error", "count"), [(NameError, 1), (AttributeError, 1), (TypeError, 1), (OSError, 0)]
+)
+async def test_a_bug_in_a_probe_is_logged_once_and_an_outage_is_not(make_queue, clock, caplog, error, count):
+    """S14.5."""
+
+    def probe():
+        raise error("secret")
+
+    queue = make_queue(gates={"network": PollingGate(probe, every=SECOND)})
+    await queue.start()
+    await advance(queue, clock, 3 * SECOND)
+
+    line = probe.__code__.co_firstlineno + 1
+    warning = f"a gate stays closed, because its probe has raised {error.__name__} at {__file__}:{line}"
+    assert caplog.messages == [warning] * count
+
+
+@memory_only
 async def test_gates_are_named_before_types_require_them(queue):
     """S14.5: a misspelt name is found at once, and nothing is registered then."""
     queue.add_gate("network", ManualGate())
