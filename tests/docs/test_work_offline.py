@@ -10,6 +10,7 @@ import time
 import types
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from datetime import timedelta
 
 import pytest
 
@@ -225,8 +226,8 @@ def test_which_errors_are_temporary(example, guide, server, stack):
     assert verdicts(200) == {True}
 
 
-def open_queue(guide, file, clock, *, is_online=True):
-    storage, gates = SqliteQueueStorage(file, shared=True), {"server": ManualGate(is_open=is_online)}
+def open_queue(guide, file, clock, gate=None):
+    storage, gates = SqliteQueueStorage(file, shared=True), {"server": gate or ManualGate()}
     return BlockingQueue(storage, tasks=[guide.post], gates=gates, clock=clock)
 
 
@@ -241,13 +242,30 @@ def enqueue_two(guide, queue):
         queue.enqueue(guide.post.bind("/items/7", {"title": title}), group="7", in_order=True)
 
 
-@pytest.mark.parametrize("is_online", [True, False])
-def test_a_logout_sends_what_it_can_and_leaves_no_file(guide, server, account, tmp_path, clock, is_online):
-    with open_queue(guide, account / "todo.db", clock, is_online=is_online) as queue:
-        enqueue_two(guide, queue)
-        guide.log_out(queue, account, tmp_path / "trash")
+@pytest.mark.parametrize("reconnects", [True, False])
+def test_a_logout_sends_what_it_can_and_leaves_no_file(guide, server, account, tmp_path, reconnects):
+    """The gate is closed when the logout begins, as a `PollingGate` is until its next poll."""
+    gate, is_waiting = ManualGate(is_open=False), threading.Event()
 
-    assert titles(server) == ([["Milk", "Oat milk"]] if is_online else [])
+    class Clock(FakeQueueClock):
+        def call_later(self, delay, callback):
+            timer = super().call_later(delay, callback)
+            if delay == timedelta(seconds=10):
+                is_waiting.set()
+            return timer
+
+    clock = Clock()
+    with ThreadPoolExecutor() as pool, open_queue(guide, account / "todo.db", clock, gate) as queue:
+        enqueue_two(guide, queue)
+        logout = pool.submit(guide.log_out, queue, account, tmp_path / "trash")
+        until(lambda: is_waiting.is_set() or logout.done())
+        if reconnects:
+            gate.open()
+        else:
+            clock.advance(10)
+        logout.result()
+
+    assert titles(server) == ([["Milk", "Oat milk"]] if reconnects else [])
     assert not list(tmp_path.rglob("todo.db*"))
 
 
