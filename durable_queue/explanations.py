@@ -141,7 +141,7 @@ class Explanation:
         outdated_by: the id of a newer call with `replace` or `in_order`, if this task or its cause has ended and is
             outdated by that call; otherwise None. No retry is advised then.
         is_passed: whether `outdated_by` is a later task with `in_order`, so that even a retry by id is refused.
-        would_pass: the id of an earlier failed task with `in_order`, which a retry of this task alone would outdate.
+        would_pass: the id of the first failed task with `in_order` that a retry of this task alone would outdate.
         short: a text of at most 40 characters for a label, without ids, such as "Failed" or "Retrying in 8 s". Behind
             an older task of its key or its order, it says what that task waits for. Empty in a pickle of an earlier
             release. Not compared.

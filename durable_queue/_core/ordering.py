@@ -106,9 +106,13 @@ async def passed_among(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str
 
 
 async def failed_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
-    """Return the nearest earlier task that has failed, and that can be retried only until this one passes it."""
-    earlier = await _nearest(tx, task, {FAILED}, backwards=True)
-    return None if earlier is None or await passed_among(tx, [earlier]) else earlier
+    """Return the first of the earlier tasks that have failed, and that can be retried until this one passes them."""
+    passing = await _nearest(tx, task, {COMPLETED}, backwards=True), await _other_front(tx, task)
+    after = max(filter(None, passing), key=order_key, default=None)
+    first = await _find_stored(tx, task.group, {FAILED}, after=after)
+    if first is None or order_key(first) >= order_key(task) or await passed_among(tx, [first]):
+        return None
+    return first
 
 
 async def kept_for_order(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, str]:

@@ -22,7 +22,7 @@ from durable_queue._core.dependencies import (
 from durable_queue._core.failures import is_confirmed, is_dependency_failure
 from durable_queue._core.keys import find_holder, succeed
 from durable_queue._core.operations import REOPENABLE
-from durable_queue._core.ordering import unlinked
+from durable_queue._core.ordering import passed_among, unlinked
 from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.overlap import keep_trees_apart
@@ -108,7 +108,7 @@ async def reopen(
         needed = await with_causes(tx, [changed(task, retry_policy=retry_policy or task.retry_policy)])
         needed = leaving_out(needed, without)
         ids = [id_ for id_ in needed if causes or is_parent or dependents or id_ != task_id]
-        cascaded = leaving_out(await cascaded_from(tx, ids, without=needed), without)
+        cascaded = leaving_out(await _current_dependents(tx, ids, without=needed), without)
         mark = len(tx.journal)
         try:
             reopened = await reopen_unblocked(tx, needed | cascaded, is_strict=True, one_tree=needed)
@@ -140,7 +140,7 @@ async def reopen(
         )
     await _reopen_one(tx, task, states, retry_policy)
     if dependents:
-        cascaded = await cascaded_from(tx, [task_id], without=[task_id])
+        cascaded = await _current_dependents(tx, [task_id], without=[task_id])
         await reopen_unblocked(tx, leaving_out(cascaded, without), is_strict=True)
         await keep_trees_apart(tx, start)
     await rejoin_order(tx, start)
@@ -307,6 +307,16 @@ async def reopen_together(tx: Transaction, ids: Collection[str]) -> None:
     for reader in await tx.dependents_of(reopened, without=reopened) if reopened else ():
         if reader.status is TaskStatus.PENDING:
             tx.put(transitions.defer(reader, (), tx.now))
+
+
+async def _current_dependents(
+    tx: Transaction, ids: Iterable[str], *, without: Iterable[str]
+) -> dict[str, StoredTask]:
+    """Return what `cascaded_from` finds, except outdated tasks with `in_order`, which would make a retry fail."""
+    cascaded = await cascaded_from(tx, ids, without=without)
+    # An outdated parent stays in, so that the retry of its child is refused.
+    childless = [task for task in cascaded.values() if task.children is None]
+    return leaving_out(cascaded, await passed_among(tx, childless))
 
 
 async def cascaded_from(

@@ -153,7 +153,8 @@ def render(explanation: Explanation, style: Style = PLAIN) -> str:
         if explanation.would_pass and explanation.would_pass not in explanation.retries:
             earlier = _name(explanation.would_pass, None, style)
             parts.append(
-                f"Retry the earlier {earlier} first if it is still wanted, or this task outdates it."
+                f"A retry would outdate the earlier failed tasks of its group, beginning with {earlier}. "
+                "Retry those first if they are still wanted."
             )
         parts.append(_retry_sentence(explanation, style))
     if explanation.dropped_start is not None:

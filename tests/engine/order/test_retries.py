@@ -176,3 +176,25 @@ async def test_a_retried_parent_waits_for_the_stopping_child_of_a_later_one(outb
     assert await outbox.sent_so_far() == "ab"
     go_on.set()
     assert await outbox.sent() == "aba"
+
+
+async def test_an_outdated_dependent_does_not_block_the_retry_of_its_dependency(outbox):
+    """S32.5."""
+    queue, outbox.failing = outbox.queue, {"x"}
+    cause = await queue.enqueue(outbox.send.bind("x"))
+    await queue.enqueue(outbox.send.bind("y"), depends_on=[cause])
+    outdated = await outbox.add("a", depends_on=[cause])
+    await outbox.run("b", failing="x")
+
+    await queue.retry(cause, dependents=True)
+
+    assert (await outbox.sent(), await statuses(queue, [outdated])) == ("xbxy", ["cancelled"])
+
+
+async def test_a_failure_that_the_front_has_passed_is_not_named_as_the_first(outbox):
+    """S32.8."""
+    ids = await outbox.run(*"abcd", failing="abcd")
+    outbox.stall("b")
+    await outbox.queue.retry(ids[1])
+
+    assert (await outbox.queue.explain(ids[3])).would_pass == ids[2]
