@@ -12,7 +12,7 @@ import attrs
 
 from durable_queue._core.ordering import first_in_line, is_in_line
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.transitions import WAITING, unblock
+from durable_queue._core.transitions import RUNNING, WAITING, unblock
 from durable_queue.health import Survey
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import is_eligible, ready_since
@@ -26,14 +26,25 @@ async def survey_from_outside(storage: StorageBoundary, now: datetime) -> Survey
     if survey.ready or not survey.waiting:
         return survey
     tx = Transaction(storage, now)
-    times = [
-        ready_since(task)
-        for task in filter(is_in_line, await storage.get_by_status(WAITING, limit=_MOST_READ))
-        if not task.depends_on and is_eligible(unblock(task, now), now) and not await first_in_line(tx, task)
-    ]
+    in_line = list(filter(is_in_line, await storage.get_by_status(WAITING, limit=_MOST_READ)))
+    interrupted = await _interrupted(storage) if in_line and survey.running else set()
+    times = []
+    for task in in_line:
+        if interrupted.issuperset(task.depends_on) and is_eligible(unblock(task, now), now):
+            first = await first_in_line(tx, task)
+            if first is None or first.id in interrupted:
+                times.append(ready_since(task))
     return attrs.evolve(
         survey,
         ready=len(times),
         waiting=max(0, survey.waiting - len(times)),
         ready_since=min(times, default=None),
     )
+
+
+async def _interrupted(storage: StorageBoundary) -> set[str]:
+    """Return the ids of the tasks that are stored as running, although no consumer is left to run them."""
+    if storage.consumer_mailbox is None or await storage.consumer_mailbox.consumer():
+        return set()
+    running = await storage.get_by_status(RUNNING, limit=_MOST_READ)
+    return {task.id for task in running if task.hand_off_reference is None}

@@ -291,7 +291,11 @@ class _Examiner:
             await self._advise_release(finding, holders)
         elif len(alike) > 1 and finding.command is not None and not (is_one_tree or finding.needs_fresh):
             action, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
-            if kind in ("held", "failed") and first.type.isprintable():
+            if kind == "failed" and any(task.in_order for task in alike):
+                # A retry of one type would outdate the earlier failures of other types.
+                finding.purpose = f"To retry all failed {self.store.noun}s, in their order"
+                finding.command = self.store.command(action, option)
+            elif kind in ("held", "failed") and first.type.isprintable():
                 finding.purpose = f"To {action} all {kind} {self.store.noun}s of this type"
                 finding.command = self.store.command(action, option, f"--type={first.type}")
             else:
@@ -351,6 +355,9 @@ class _Examiner:
             return finding
         if explanation.status.is_terminal:
             await self._describe_repair(finding, advice)
+            if finding.command and explanation.would_pass not in (None, *explanation.retries):
+                finding.purpose = "To retry the first of them"
+                finding.command = await self.store.command_on("retry", [str(explanation.would_pass)])
             return finding
         root = explanation.cause or explanation
         texts = list(advice.obstacles)

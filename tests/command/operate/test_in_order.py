@@ -46,10 +46,29 @@ def test_why_names_the_first_task_and_its_hold(cli):
 
 def test_why_says_if_a_retry_would_outdate_an_earlier_failure(cli):
     """S32.8."""
-    store_line(old="failed", done="completed", one="failed", two="failed")
+    store_line(old="failed", done="completed", one="failed", two="failed", three="failed")
 
-    assert "the earlier one first if it is still wanted" in " ".join(cli("why q.db two").out.split())
+    said = cli("why q.db three")
+
+    assert "outdate the earlier failed tasks of its group, beginning with one." in " ".join(said.out.split())
+    assert said.advice == "retry q.db one"
     assert "earlier" not in cli("why q.db one").out
+
+
+@pytest.mark.parametrize("count", [2, 9])
+def test_the_last_line_of_why_outdates_no_failure(cli, count):
+    """S32.8: a retry of only the later type would."""
+    renames = [(f"rename{number}", "rename") for number in range(count)]
+    store(
+        *(
+            task(name, "failed", type=kind, group="g", in_order=True)
+            for name, kind in [("create", "create"), *renames]
+        )
+    )
+
+    assert cli(cli("why q.db").advice).status == 0
+
+    assert states()["create"] == "pending"
 
 
 def test_named_tasks_are_retried_in_their_order(cli):
@@ -66,3 +85,15 @@ def test_check_notices_that_no_consumer_takes_the_first_task(cli):
 
     assert "oldest ready task waits" in cli("check q.db --max-age 1s").out
     assert "needs its turn" in cli("list q.db").out
+
+
+def test_check_notices_that_the_consumer_has_died_at_the_front(cli):
+    """S32.8."""
+    store(
+        task("one", "running", group="g", in_order=True, reached_front=True),
+        task("two", "waiting", group="g", in_order=True, needs=["one"], behind=frozenset({"id-one"})),
+    )
+
+    said = cli("check q.db --max-age 1s")
+
+    assert (said.status, "oldest ready task waits" in said.out) == (1, True)

@@ -2,6 +2,8 @@
 
 import pytest
 
+from durable_queue._operator.reading import survey_of
+from durable_queue.testing import crash
 from tests.engine.common import HOUR, atomic_only, counted_calls, memory_only, tries
 
 
@@ -95,3 +97,19 @@ async def test_without_a_consumer_the_first_task_ages_as_a_ready_one(idle_outbox
     health = await idle_outbox.queue.health()
 
     assert (health.ready, health.oldest_ready_age) == (1, HOUR)
+
+
+@pytest.mark.parametrize(
+    "storage", ["sqlite", pytest.param("postgres", marks=pytest.mark.postgres)], indirect=True
+)
+async def test_the_task_behind_a_running_front_is_ready_only_once_the_consumer_has_died(outbox, clock):
+    """S32.8."""
+    outbox.stall("a")
+    await outbox.add("a")
+    await fill(outbox, 3)
+    await outbox.began["a"].wait()
+    assert (await survey_of(outbox.queue, clock.now())).ready == 0
+
+    await crash(outbox.queue)
+
+    assert (await outbox.make_queue().health()).ready == 1
