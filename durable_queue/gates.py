@@ -84,7 +84,7 @@ class PollingGate(ManualGate):
     """A gate controlled by a probe, which is polled from the start of a queue until it stops.
 
     The gate is closed until the first result. A probe that raises, or has not returned by the next poll, closes it.
-    The log warns once if the probe raises `NameError`, `AttributeError` or `TypeError`, which point to a bug.
+    The log warns once if the probe raises `NameError`, `AttributeError` or `TypeError`, which often mean a bug.
 
     Args:
         probe: returns whether the gate is open; a coroutine function, or a plain function that does not block.
@@ -127,7 +127,7 @@ class PollingGate(ManualGate):
                 self._has_warned = True
                 place = traceback.extract_tb(error.__traceback__)[-1]
                 logger.warning(
-                    "a gate stays closed, because its probe has raised %s at %s:%s",
+                    "the probe of a gate has raised %s at %s:%s; the gate is closed until the probe succeeds",
                     type(error).__name__,
                     place.filename,
                     place.lineno,

@@ -265,8 +265,8 @@ async def test_a_bug_in_a_probe_is_logged_once_and_an_outage_is_not(make_queue, 
     await advance(queue, clock, 3 * SECOND)
 
     line = probe.__code__.co_firstlineno + 1
-    warning = f"a gate stays closed, because its probe has raised {error.__name__} at {__file__}:{line}"
-    assert caplog.messages == [warning] * count
+    warning = f"the probe of a gate has raised {error.__name__} at {__file__}:{line}"
+    assert [message.partition(";")[0] for message in caplog.messages] == [warning] * count
 
 
 @memory_only
