@@ -107,9 +107,7 @@ class OutdatedSearch:
         return _Call(order_key(task), task.id, digest, is_cancelled, self._is_chosen(task))
 
     async def _add_tree(self, call: StoredTask) -> None:
-        async for part in walk(
-            self._tx, [call], lambda one: one.is_owned or (call.in_order and bool(one.parent_id))
-        ):
+        async for part in walk(self._tx, [call]):
             self._newer[part.id] = self._newer[call.id]
             self.cost += 1
             if self.cost >= self._budget:

@@ -13,7 +13,7 @@ from durable_queue._core.rejoining import ordered_owner, rejoin_order
 from durable_queue._core.reopening import cascaded_from, leaving_out, reopen, reopen_unblocked, with_causes
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import is_stopping
+from durable_queue._core.trees import is_stopping, walk
 from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.letters import DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
@@ -61,7 +61,11 @@ async def reopen_group(
     cut_off = {
         id_ for id_, task in chosen.items() if task.has_ordered_owner and not await ordered_owner(tx, task)
     }
-    current = leaving_out(chosen, cut_off.union(await search.among(chosen.values())))
+    outdated = await search.among(chosen.values())
+    # A child with a key is shared, so it is not outdated with its parent. It comes back only for a current parent.
+    passed = [chosen[id_] for id_ in outdated if chosen[id_].in_order]
+    children = {one.id async for one in walk(tx, passed, lambda one: one.parent_id is not None)}
+    current = leaving_out(chosen, cut_off.union(outdated, children))
     parents = [task for task in current.values() if task.children is not None]
     needed = current | leaving_out(await with_causes(tx, parents, is_strict=False), current)
     without = [*needed, *(task.id for task in members)]
