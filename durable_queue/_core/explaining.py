@@ -17,6 +17,7 @@ from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.ordering import failed_before, first_in_line, is_in_line
 from durable_queue._core.precedence import Ahead, may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
+from durable_queue._core.rejoining import ordered_owner
 from durable_queue._core.repairs import dropped_start_of, repair_of
 from durable_queue._core.sentences import record_fields, render, render_group, render_state
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
@@ -105,14 +106,23 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     task = await tx.require(task_id)
     explained = await _explain(tx, task, situation)
     steps = await tx.step_names(task)
-    if task.in_order and task.status in REOPENABLE and (earlier := await failed_before(tx, task)):
-        explained = attrs.evolve(explained, would_pass=earlier.id)
+    earlier = await _first_failure_before(tx, task)
     repair = await repair_of(tx, task)
+    if earlier and earlier.id not in repair.retries:
+        explained = attrs.evolve(explained, would_pass=earlier.id)
     dropped_start = await dropped_start_of(tx, repair.retries)
     explained = attrs.evolve(explained, steps=tuple(steps), dropped_start=dropped_start, **repair._asdict())
     if repair.outdated_by and (newer := await _get_readable(tx, repair.outdated_by)):
         explained = attrs.evolve(explained, is_passed=newer.in_order)
     return attrs.evolve(explained, sentence=render(explained))
+
+
+async def _first_failure_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Return the first failed task with `in_order` that the retry of a task, or of its parent, would pass."""
+    if task.status not in REOPENABLE or not (task.in_order or task.has_ordered_owner):
+        return None
+    owner = await ordered_owner(tx, task)
+    return await failed_before(tx, owner) if owner and owner.status in REOPENABLE else None
 
 
 async def explain_group(tx: Transaction, group: str, situation: Situation) -> GroupExplanation:

@@ -150,7 +150,7 @@ def render(explanation: Explanation, style: Style = PLAIN) -> str:
     if explanation.steps:
         parts.append(_steps_sentence(explanation.steps))
     if explanation.status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
-        if explanation.would_pass and explanation.would_pass not in explanation.retries:
+        if explanation.would_pass:
             earlier = _name(explanation.would_pass, None, style)
             parts.append(
                 f"A retry would outdate the earlier failed tasks of its group, beginning with {earlier}. "

@@ -46,5 +46,4 @@ async def _interrupted(storage: StorageBoundary) -> set[str]:
     """Return the ids of the tasks that are stored as running, although no consumer is left to run them."""
     if storage.consumer_mailbox is None or await storage.consumer_mailbox.consumer():
         return set()
-    running = await storage.get_by_status(RUNNING, limit=_MOST_READ)
-    return {task.id for task in running if task.hand_off_reference is None}
+    return {task.id for task in await storage.get_by_status(RUNNING, limit=_MOST_READ)}

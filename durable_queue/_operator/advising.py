@@ -6,9 +6,11 @@ from collections.abc import Iterator
 
 import attrs
 
+from durable_queue._core.repairs import Repair, repair_of
 from durable_queue._operator.change import Change
 from durable_queue._operator.finding import QueueRecords
 from durable_queue._operator.holds import held_among, to_release
+from durable_queue._operator.reading import reading_transaction
 from durable_queue._operator.states import state_of
 from durable_queue._util.storage_faults import advice_on_fault
 from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
@@ -53,7 +55,7 @@ class Advice:
     Attributes:
         retry: runs a task again that has ended, or starts a delayed attempt now. A retry with `causes` is advised
             only if no other retry was found, and the queue may refuse it. `advise` does not check that, because the
-            check could read any number of records.
+            check could read any number of records. If a retry would outdate earlier failures, this is for the first.
         release: lifts the holds in the task's way. If the task has ended, make the retry first.
         others: further changes for a task that has ended, such as cancelling its unfinished children. They do not
             make the whole tree complete.
@@ -135,10 +137,13 @@ async def _release_for(
 
 
 async def _retry_for(queue: DurableQueue, task: StoredTask, explanation: Explanation) -> Remedy | None:
-    if explanation.fresh_retry:
-        return await _remedy(queue, Change("retry", fresh=True), explanation.fresh_retry)
-    if explanation.retries:
-        return await _remedy(queue, Change("retry"), *explanation.retries)
+    repair = Repair(explanation.retries, explanation.fresh_retry)
+    if explanation.would_pass and (first := await queue.get_task(explanation.would_pass)):
+        task, repair = first, await repair_of(reading_transaction(queue), first)
+    if repair.fresh_retry:
+        return await _remedy(queue, Change("retry", fresh=True), repair.fresh_retry)
+    if repair.retries:
+        return await _remedy(queue, Change("retry"), *repair.retries)
     return Remedy(Change("retry", causes=True), (task,))
 
 

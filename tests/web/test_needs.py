@@ -94,3 +94,13 @@ def test_the_dashboard_names_the_newer_task_and_offers_no_retry(queue, mount):
         assert ("outdated" in page.text, f"task?id={new}" in page.body, page.actions) == (True, True, [])
     page = client.get("confirm?verb=retry&status=failed")
     assert ("skips 1 outdated task" in page.text, page.actions) == (True, [])
+
+
+def test_the_dashboard_first_offers_the_retry_that_keeps_the_order(queue, mount):
+    """S32.8."""
+    first, second = queue.enqueue_all([fetch.bind("gone")] * 2, group="item", in_order=True)
+    queue.drain()
+
+    page = mount(queue, allow_changes=True).get("task", id=second)
+
+    assert page.find(r'action="[^"]*?\bid=(\w+)') == [first, second]

@@ -289,13 +289,14 @@ class _Examiner:
         holders = [task.id for task in await to_release(self.store.queue, alike)] if kind == "held" else []
         if 0 < len(holders) <= _MAX_ARGUMENTS and set(holders) != ids:
             await self._advise_release(finding, holders)
+        elif kind == "failed" and any(task.in_order or task.has_ordered_owner for task in alike):
+            # A retry of one type would outdate the earlier failures of other types. Parents are retried one by one.
+            if len(alike) > 1 and finding.command and first.in_order and str(first.group).isprintable():
+                finding.purpose = "To retry the failed tasks of its group, in order"
+                finding.command = self.store.command("retry", "--failed", f"--group={first.group}")
         elif len(alike) > 1 and finding.command is not None and not (is_one_tree or finding.needs_fresh):
             action, option = ("release", "--all") if kind == "held" else ("retry", "--failed")
-            if kind == "failed" and any(task.in_order for task in alike):
-                # A retry of one type would outdate the earlier failures of other types.
-                finding.purpose = f"To retry all failed {self.store.noun}s, in their order"
-                finding.command = self.store.command(action, option)
-            elif kind in ("held", "failed") and first.type.isprintable():
+            if kind in ("held", "failed") and first.type.isprintable():
                 finding.purpose = f"To {action} all {kind} {self.store.noun}s of this type"
                 finding.command = self.store.command(action, option, f"--type={first.type}")
             else:
@@ -355,9 +356,8 @@ class _Examiner:
             return finding
         if explanation.status.is_terminal:
             await self._describe_repair(finding, advice)
-            if finding.command and explanation.would_pass not in (None, *explanation.retries):
-                finding.purpose = "To retry the first of them"
-                finding.command = await self.store.command_on("retry", [str(explanation.would_pass)])
+            if explanation.would_pass:
+                finding.purpose, finding.is_for_tree = "To retry the first failed task of its group", False
             return finding
         root = explanation.cause or explanation
         texts = list(advice.obstacles)

@@ -60,15 +60,16 @@ def test_the_last_line_of_why_outdates_no_failure(cli, count):
     """S32.8: a retry of only the later type would."""
     renames = [(f"rename{number}", "rename") for number in range(count)]
     store(
+        task("other", "failed", type="charge"),
         *(
             task(name, "failed", type=kind, group="g", in_order=True)
             for name, kind in [("create", "create"), *renames]
-        )
+        ),
     )
 
     assert cli(cli("why q.db").advice).status == 0
 
-    assert states()["create"] == "pending"
+    assert (states()["create"], states()["other"]) == ("pending", "failed")
 
 
 def test_named_tasks_are_retried_in_their_order(cli):
@@ -87,13 +88,12 @@ def test_check_notices_that_no_consumer_takes_the_first_task(cli):
     assert "needs its turn" in cli("list q.db").out
 
 
-def test_check_notices_that_the_consumer_has_died_at_the_front(cli):
-    """S32.8."""
+@pytest.mark.parametrize(("reference", "status"), [(None, 1), ("job 7", 0)])
+def test_check_notices_that_the_consumer_has_died_at_the_front(cli, reference, status):
+    """S32.8: work that was handed off goes on without it."""
     store(
-        task("one", "running", group="g", in_order=True, reached_front=True),
+        task("one", "running", group="g", in_order=True, reached_front=True, hand_off_reference=reference),
         task("two", "waiting", group="g", in_order=True, needs=["one"], behind=frozenset({"id-one"})),
     )
 
-    said = cli("check q.db --max-age 1s")
-
-    assert (said.status, "oldest ready task waits" in said.out) == (1, True)
+    assert cli("check q.db --max-age 1s").status == status

@@ -198,3 +198,37 @@ async def test_a_failure_that_the_front_has_passed_is_not_named_as_the_first(out
     await outbox.queue.retry(ids[1])
 
     assert (await outbox.queue.explain(ids[3])).would_pass == ids[2]
+
+
+async def test_a_task_that_was_passed_names_no_earlier_failure(outbox):
+    """S32.8: that failure is outdated already."""
+    ids = await outbox.run(*"abc", failing="ab")
+
+    assert (await outbox.queue.explain(ids[1])).would_pass is None
+
+
+async def test_the_child_of_a_later_parent_names_the_first_failure(outbox):
+    """S32.8."""
+    first, second = await outbox.run(outbox.send_all.bind(["a"]), outbox.send_all.bind(["b"]), failing="ab")
+    [child] = (await outbox.queue.get_task(second)).output_ids
+
+    assert (await outbox.queue.explain(child)).would_pass == first
+
+
+async def test_a_shared_child_is_not_retried_together_with_an_outdated_parent(outbox):
+    """S32.5."""
+    parent, _ = await outbox.run(outbox.send_all.bind(["k"], has_keys=True), "b", failing="k")
+    [child] = (await outbox.queue.get_task(parent)).output_ids
+
+    await assert_refused(outbox.queue, outbox.queue.retry(child, dependents=True), "has completed")
+
+
+async def test_a_shared_child_of_an_outdated_parent_comes_back_for_a_current_one(outbox):
+    """S32.5."""
+    parent = outbox.send_all.bind(["k"], has_keys=True)
+    ids = await outbox.run(parent, "b", outbox.send_all.bind(["k", "c"], has_keys=True), failing="k")
+
+    await outbox.queue.retry_group("item")
+
+    await outbox.queue.drain()
+    assert await statuses(outbox.queue, ids) == ["failed", "completed", "completed"]
