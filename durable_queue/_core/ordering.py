@@ -115,6 +115,16 @@ async def failed_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
     return first
 
 
+async def failure_left_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Return the nearest earlier failure, unless it was passed or the transaction has reopened it."""
+    # A search in the transaction would read past each reopened task, so a retry of many would be quadratic.
+    stored = Transaction(tx.storage, tx.now)
+    earlier = await _nearest(stored, task, {FAILED}, backwards=True)
+    if earlier is None or (tx.records.get(earlier.id) or earlier).status is not FAILED:
+        return None
+    return None if await passed_among(stored, [earlier]) else earlier
+
+
 async def kept_for_order(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, str]:
     """Return, for each of these tasks that is the first completed one after a dead letter, the id of that letter.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from durable_queue._core.dependencies import evaluate_waiting, settle
-from durable_queue._core.ordering import ahead_of, is_in_line, passed_among
+from durable_queue._core.ordering import ahead_of, failure_left_before, is_in_line, passed_among
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import TaskStateError
 from durable_queue.storage._ordering import order_key
@@ -34,6 +34,16 @@ async def rejoin_order(tx: Transaction, mark: int) -> None:
         if task.has_ordered_owner and not (task.status.is_terminal or task.cancel_requested):
             await _check_owner_active(tx, task)
     await settle(tx, await evaluate_waiting(tx, waiting))
+
+
+async def check_outdates_nothing(tx: Transaction, task_id: str) -> None:
+    """Refuse a task that a filter has chosen if it would pass a failure. Call this for the tasks in their order."""
+    task = await tx.require(task_id)
+    if task.in_order and (earlier := await failure_left_before(tx, task)):
+        raise TaskStateError(
+            f"task {task_id!r} has in_order, and its retry would outdate the earlier failed task {earlier.id!r}; "
+            "retry or delete that task first"
+        )
 
 
 async def ordered_owner(tx: Transaction, task: StoredTask) -> StoredTask | None:

@@ -146,6 +146,7 @@ async def _choose(
             # A retry does not put the tops first, because a tree fails through its leaves.
             (below if is_below and change.verb != "retry" else tops).append(task.id)
             are_related |= bool(task.depends_on or task.parent_id or task.is_input or task.held_with_owner)
+            are_related |= task.in_order and change.verb == "retry"
     # A dependent is newer than its dependencies. It must be stopped before them, and started after them.
     ids = (tops if change.verb in ("hold", "cancel") else tops[::-1]) + below[::-1]
     change = attrs.evolve(change, without=frozenset(outdated.related))

@@ -104,3 +104,21 @@ def test_the_dashboard_first_offers_the_retry_that_keeps_the_order(queue, mount)
     page = mount(queue, allow_changes=True).get("task", id=second)
 
     assert page.find(r'action="[^"]*?\bid=(\w+)') == [first, second]
+
+
+def test_the_retry_of_a_row_outdates_no_failure_of_another_type(queue, mount):
+    """S32.5."""
+
+    @task
+    async def parse_badly() -> None:
+        raise ValueError
+
+    queue.register(parse_badly)
+    _, later = queue.enqueue_all([parse_badly.bind(), fetch.bind("gone")], group="item", in_order=True)
+    queue.drain()
+    queue.pause()
+
+    page = mount(queue, allow_changes=True).change_all("retry", status="failed", type="fetch")
+
+    assert "would outdate the earlier failed task" in page.text
+    assert queue.get_task(later).status is TaskStatus.FAILED

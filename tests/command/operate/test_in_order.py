@@ -97,3 +97,14 @@ def test_check_notices_that_the_consumer_has_died_at_the_front(cli, reference, s
     )
 
     assert cli("check q.db --max-age 1s").status == status
+
+
+def test_a_retry_of_one_type_outdates_no_failure_of_another(cli):
+    """S32.5."""
+    kinds = {"one": "rename", "two": "move", "three": "rename", "four": "rename"}
+    store(*(task(name, "failed", type=kind, group="g", in_order=True) for name, kind in kinds.items()))
+
+    said = cli("retry q.db --failed --type rename")
+
+    assert (said.status, "would outdate the earlier failed task" in " ".join(said.err.split())) == (1, True)
+    assert states() == {"one": "pending", "two": "failed", "three": "failed", "four": "failed"}
