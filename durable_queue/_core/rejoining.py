@@ -54,8 +54,15 @@ async def ordered_owner(tx: Transaction, task: StoredTask) -> StoredTask | None:
     current: StoredTask | None = task
     while current is not None and current.parent_id is not None:
         await tx.keep([current.parent_id])
-        current = (await tx.get_many([current.parent_id])).get(current.parent_id)
+        parent = (await tx.get_many([current.parent_id])).get(current.parent_id)
+        current = None if parent is None or _has_only_the_id(parent, current) else parent
     return current if current and current.in_order and current.status is not TaskStatus.COMPLETED else None
+
+
+def _has_only_the_id(parent: StoredTask, child: StoredTask) -> bool:
+    """Whether the real parent of a child was deleted, and a later task has got its id by using its `key`."""
+    has_child = parent.children is not None and child.id in parent.children.ids
+    return parent.key is not None and not has_child and order_key(parent) > order_key(child)
 
 
 async def _check_first(tx: Transaction, parent: StoredTask) -> None:

@@ -232,3 +232,15 @@ async def test_a_shared_child_of_an_outdated_parent_comes_back_for_a_current_one
 
     await outbox.queue.drain()
     assert await statuses(outbox.queue, ids) == ["failed", "completed", "completed"]
+
+
+async def test_a_new_task_with_the_key_of_a_deleted_parent_does_not_adopt_its_child(outbox):
+    """S32.6: the key gives it the same id."""
+    queue, outbox.failing = outbox.queue, {"a"}
+    parent = await outbox.add(outbox.send_all.bind(["a"]), key="k")
+    await outbox.run("b", failing="a")
+    [child] = (await queue.get_task(parent)).output_ids
+    await queue.delete(parent)
+    assert await outbox.add(outbox.send_all.bind(["c"]), key="k", delay=HOUR) == parent
+
+    await assert_refused(queue, queue.retry(child), "cannot be retried alone")
