@@ -393,11 +393,13 @@ async def _put_graph(
     name_of = {record.id: name for name, record in records.items()}
     linked = {record.id: _linked(drafts[name], record, id_of) for name, record in records.items()}
     order = _names_in_order(linked, name_of)
-    if any(
-        draft.turn is not NO_TURN or (draft.outputs and records[name].behind)
+    follows = {
+        id_of[name]: ids
         for name, draft in drafts.items()
-    ):
-        linked |= _delayed_inputs(tx, drafts, linked, id_of)
+        if draft.outputs and tx.storage.keeps_children and (ids := _followed(linked[id_of[name]], holders))
+    }
+    if follows or any(draft.turn is not NO_TURN for draft in drafts.values()):
+        linked |= _delayed_inputs(tx, drafts, linked, id_of, follows)
         order = _names_in_order(linked, name_of)
     outside = {id_ for task in linked.values() for id_ in task.depends_on if id_ not in name_of}
     states = await _read_dependencies(tx, outside, holders)
@@ -426,8 +428,21 @@ def _names_in_order(linked: Mapping[str, StoredTask], name_of: Mapping[str, str]
     )
 
 
+def _followed(task: StoredTask, holders: Mapping[str, DependencyState]) -> tuple[str, ...]:
+    """Return the holder of its key that a new task follows. `behind` lacks one that `depends_on` has named."""
+    if (key := task.deduplication_key) is None:
+        return ()
+    return tuple(task.behind) or tuple(
+        id_ for id_ in task.depends_on if id_ in holders and holders[id_].key == key
+    )
+
+
 def _delayed_inputs(
-    tx: Transaction, drafts: Mapping[str, Draft], linked: Mapping[str, StoredTask], id_of: Mapping[str, str]
+    tx: Transaction,
+    drafts: Mapping[str, Draft],
+    linked: Mapping[str, StoredTask],
+    id_of: Mapping[str, str],
+    follows: Mapping[str, tuple[str, ...]],
 ) -> Mapping[str, StoredTask]:
     """Return the records that change because inputs wait for the turn of the calls that take them, by id."""
     turns = {
@@ -436,7 +451,7 @@ def _delayed_inputs(
         if draft.turn is not NO_TURN
     }
     inputs = {id_of[name] for name, draft in drafts.items() if draft.is_input}
-    return with_turns(linked, inputs, turns, can_tolerate=tx.storage.keeps_children)
+    return with_turns(linked, inputs, turns, follows, can_tolerate=tx.storage.keeps_children)
 
 
 async def _read_dependencies(

@@ -45,6 +45,7 @@ def with_turns(
     records: Mapping[str, StoredTask],
     inputs: Collection[str],
     turns: Mapping[str, Turn],
+    follows: Mapping[str, tuple[str, ...]],
     *,
     can_tolerate: bool,
 ) -> dict[str, StoredTask]:
@@ -54,6 +55,7 @@ def with_turns(
         records: the new tasks by id, with ids in their dependencies and payloads.
         inputs: the ids of those that are stored only for their users.
         turns: the turns that the others were given, by id.
+        follows: by the id of a successor, the holder of its key.
         can_tolerate: whether the storage keeps a dependency that only has to end.
 
     Raises:
@@ -61,7 +63,7 @@ def with_turns(
     """
 
     def own_turn(task_id: str) -> Turn:
-        return turns.get(task_id, NO_TURN)._replace(behind=tuple(records[task_id].behind))
+        return turns.get(task_id, NO_TURN)._replace(behind=follows.get(task_id, ()))
 
     # A delay is known to take long, and a dependency may end at once. So the turns are compared by their times first.
     lateness: dict[str, tuple[datetime, bool]] = {}
@@ -85,7 +87,7 @@ def with_turns(
             for input_id in _inputs_of(records[user], inputs):
                 if first_users.setdefault(input_id, root) == root and input_id not in found:
                     found[input_id] = turn
-                    left.append((input_id, turn._replace(behind=(*turn.behind, *records[input_id].behind))))
+                    left.append((input_id, turn._replace(behind=(*turn.behind, *follows.get(input_id, ())))))
                 elif (
                     (first := found[input_id]).after
                     and can_tolerate

@@ -186,3 +186,17 @@ def test_an_overdue_task_whose_key_another_queue_has_taken_expires_only_when_it_
 
     # This number gives the walk all three storages.
     tell_stories([0], draw=lambda number, length: events)
+
+
+def test_the_input_of_a_successor_waits_for_a_holder_that_the_call_names():
+    """S2.10: `depends_on` is given by ``.options(...)``, which otherwise delays no input."""
+    holder = Node(name="n0", type="function", deduplication_key="d1")
+    successor = attrs.evolve(holder, inputs=(Use("n1"),), deduplicate_running=False)
+    events = [
+        Event("enqueue", growth=Growth([holder], ("n0",))),
+        Event("enqueue", growth=Growth([successor, Node(name="n1", type="function")], ("n0",), behind=0)),
+        Event("raise"),
+    ]
+
+    # This number gives the queue two slots.
+    tell_stories([10], draw=lambda number, length: events)
