@@ -39,10 +39,11 @@ async def rejoin_order(tx: Transaction, mark: int) -> None:
 async def check_outdates_nothing(tx: Transaction, task_id: str) -> None:
     """Refuse a task that a filter has chosen if it would pass a failure. Call this for the tasks in their order."""
     task = await tx.require(task_id)
-    if task.in_order and (earlier := await failure_left_before(tx, task)):
+    owner = await ordered_owner(tx, task) if task.in_order or task.has_ordered_owner else None
+    if owner and await failure_left_before(tx, owner):
         raise TaskStateError(
-            f"task {task_id!r} has in_order, and its retry would outdate the earlier failed task {earlier.id!r}; "
-            "retry or delete that task first"
+            f"the retry of task {task_id!r} would outdate an earlier failed task with in_order; "
+            "`durable-queue why` names the task to retry first"
         )
 
 

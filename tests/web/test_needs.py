@@ -106,7 +106,8 @@ def test_the_dashboard_first_offers_the_retry_that_keeps_the_order(queue, mount)
     assert page.find(r'action="[^"]*?\bid=(\w+)') == [first, second]
 
 
-def test_the_retry_of_a_row_outdates_no_failure_of_another_type(queue, mount):
+@pytest.mark.parametrize("call", [fetch.bind("gone"), crawl.bind(tolerates=False)], ids=["task", "child"])
+def test_the_retry_of_a_row_outdates_no_failure_of_another_type(queue, mount, call):
     """S32.5."""
 
     @task
@@ -114,11 +115,11 @@ def test_the_retry_of_a_row_outdates_no_failure_of_another_type(queue, mount):
         raise ValueError
 
     queue.register(parse_badly)
-    _, later = queue.enqueue_all([parse_badly.bind(), fetch.bind("gone")], group="item", in_order=True)
+    _, later = queue.enqueue_all([parse_badly.bind(), call], group="item", in_order=True)
     queue.drain()
     queue.pause()
 
     page = mount(queue, allow_changes=True).change_all("retry", status="failed", type="fetch")
 
-    assert "would outdate the earlier failed task" in page.text
+    assert "would outdate an earlier failed task" in page.text
     assert queue.get_task(later).status is TaskStatus.FAILED

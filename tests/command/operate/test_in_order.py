@@ -106,5 +106,5 @@ def test_a_retry_of_one_type_outdates_no_failure_of_another(cli):
 
     said = cli("retry q.db --failed --type rename")
 
-    assert (said.status, "would outdate the earlier failed task" in " ".join(said.err.split())) == (1, True)
+    assert (said.status, "would outdate an earlier failed task" in " ".join(said.err.split())) == (1, True)
     assert states() == {"one": "pending", "two": "failed", "three": "failed", "four": "failed"}
