@@ -15,8 +15,9 @@ from durable_queue._engine.attempts.returns import MARKED
 from durable_queue._engine.attempts.running_step import RunningStep as RunningStep
 from durable_queue._engine.attempts.running_step import running_step as running_step
 from durable_queue._engine.notices import MARKER_LOSES_FACTS
+from durable_queue._engine.simulation import default_clock
 from durable_queue._util.json_text import JsonText
-from durable_queue.clock import Duration, QueueClock, SystemQueueClock, as_timedelta
+from durable_queue.clock import Duration, QueueClock, as_timedelta
 from durable_queue.errors import EffectDoneError, TaskNotFoundError, TaskStateError
 from durable_queue.memory import Marker, MemoryQueueStorage
 from durable_queue.serialization import make_converter
@@ -73,7 +74,7 @@ class MemoryEffects:
         self._tasks = storage._tasks  # noqa: SLF001 - markers are part of the storage
         self._markers = storage._markers  # noqa: SLF001 - as above
         self._save_step = storage._save_step  # noqa: SLF001 - as above
-        self._clock = clock or SystemQueueClock()
+        self._clock = clock or default_clock()
         self._converter = converter or usual_converter()
 
     def done(self, context: TaskContext, result: Any = None) -> Any:

@@ -99,7 +99,7 @@ class PollingGate(ManualGate):
         super().__init__(is_open=False)
         self._probe = probe
         self._every = check_span(every, "every")
-        self._pollings = 0
+        self._pollings = self._probes_under_way = 0
 
     def watch(self, clock: QueueClock, changed: Callable[[], object]) -> Callable[[], None]:
         """Call `changed` whenever the gate opens or closes, and poll the probe meanwhile."""
@@ -118,6 +118,7 @@ class PollingGate(ManualGate):
         return end
 
     async def _ask(self) -> None:
+        self._probes_under_way += 1
         try:
             answer = self._probe()
             is_open = bool(await answer if inspect.isawaitable(answer) else answer)
@@ -133,7 +134,14 @@ class PollingGate(ManualGate):
                     place.lineno,
                     extra={"task_id": None, "task_type": None},
                 )
+        finally:
+            self._probes_under_way -= 1
         self._set(is_open=is_open)
+
+
+def is_probing(gate: ManualGate) -> bool:
+    """Whether a gate waits for the answer of its probe."""
+    return isinstance(gate, PollingGate) and gate._probes_under_way > 0  # noqa: SLF001 - of this module
 
 
 class _Polling:

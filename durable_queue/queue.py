@@ -62,6 +62,7 @@ from durable_queue._engine.methods.waits import failed_error
 from durable_queue._engine.registry.django_tasks import DjangoTask
 from durable_queue._engine.registry.migration import Migrate
 from durable_queue._engine.registry.task_type import ErrorGates, TaskType
+from durable_queue._engine.simulation import default_clock, simulation_of
 from durable_queue._options.enqueue import (
     QueueEnqueueOptions,
     SharedOptions,
@@ -86,7 +87,7 @@ from durable_queue._util.checks import (
 from durable_queue._util.facts import facts_text
 from durable_queue._util.frames import strip_our_frames, without_our_frames
 from durable_queue.calls import Call, TaskId
-from durable_queue.clock import Duration, QueueClock, SystemQueueClock, TimerHandle
+from durable_queue.clock import Duration, QueueClock, TimerHandle
 from durable_queue.errors import (
     HandOffError,
     QueueStateError,
@@ -210,7 +211,7 @@ class DurableQueue:
             encrypted. The queue's own methods return decrypted records.
         converter: a cattrs converter, to store further types in arguments and results. Get one from
             `durable_queue.serialization.make_converter`, and add your hooks to it.
-        clock: the source of time. By default it is the system clock. Tests pass a `FakeQueueClock`.
+        clock: the source of time. By default it is the system clock, and inside `simulate` the simulated one.
         storage_retry_delay: how long the queue waits before it repeats a call to the storage that has failed.
         id_generator: a function that returns the ids of new tasks. It must never repeat an id. By default the ids are
             random.
@@ -280,10 +281,13 @@ class DurableQueue:
         check_kind(standby, bool, "standby", "a bool")
         check_kind(start, bool, "start", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
+        clock = clock or default_clock()
+        pacer = simulation.new_pacer() if (simulation := simulation_of(clock)) else None
         options = Options(
             retention=check_optional_delay(retention, "retention"),
             stop_grace=check_optional_delay(stop_grace, "stop_grace"),
-            clock=clock or SystemQueueClock(),
+            clock=clock,
+            pacer=pacer,
             hooks=Hooks(checked_middleware(middleware), capture),
             settings=OutcomeSettings(failure_history, random_fraction),
             encryption=encryption,
@@ -303,6 +307,8 @@ class DurableQueue:
         )
         self._load_ahead()
         self._engine = Engine(storage, options, owner=self, register=self.register)
+        if pacer is not None:
+            pacer.attach(self)
         if self._own_storage is not None:
             self._engine.lifecycle.reminder.enable()
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
@@ -901,7 +907,8 @@ class DurableQueue:
         within = check_delay(within, "within")
         timeout = check_optional_delay(timeout, "timeout")
         self._engine.begin_call()
-        return await self._engine.waits.drain(within, timeout, retries=retries)
+        waits = self._engine.waits
+        return await waits.paced(waits.drain(within, timeout, retries=retries))
 
     async def wait(self, task_id: str, *, timeout: Duration | None = None) -> StoredTask:
         """Wait until a task has ended in any way, and return its record.
@@ -999,7 +1006,8 @@ class DurableQueue:
         check_name(group, "group")
         timeout = check_optional_delay(timeout, "timeout")
         self._engine.begin_call()
-        return await self._engine.writer.read(self._engine.waits.wait_group(group, timeout))
+        waits = self._engine.waits
+        return await self._engine.writer.read(waits.paced(waits.wait_group(group, timeout)))
 
     @overload
     async def result(self, task_id: str, *, as_type: type[_T], timeout: Duration | None = None) -> _T: ...

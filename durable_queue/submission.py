@@ -33,13 +33,13 @@ from durable_queue._engine.methods.enqueue import (
 from durable_queue._engine.methods.register import RegisterOptions as RegisterOptions
 from durable_queue._engine.methods.register import declared_options
 from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.simulation import default_clock
 from durable_queue._options.enqueue import EnqueueOptions as EnqueueOptions
 from durable_queue._options.enqueue import SharedOptions as SharedOptions
 from durable_queue._util.checks import check_kind
 from durable_queue._util.loops import run_sync
 from durable_queue.calls import Call
 from durable_queue.changes import Preconditions, WriteConflictError
-from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.functions import TaskFunction
 from durable_queue.graph import TaskGraph, graph_nodes
@@ -263,7 +263,7 @@ class Submitter:
 
             self._cipher = cipher_of(encryption)
         self._queue = queue
-        self._drafter = engine_of(queue).drafter if queue else Drafter(Registry(), SystemQueueClock())
+        self._drafter = engine_of(queue).drafter if queue else Drafter(Registry(), default_clock())
 
     @property
     def storage(self) -> QueueStorage | None:

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from hashlib import blake2b
-from os import urandom
 from types import NoneType
 from typing import Any
 
@@ -21,18 +20,19 @@ from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.hooks import Enqueueing, Hooks
-from durable_queue._engine.notices import cache_skips_effect, outputs_bypass_wrapper
+from durable_queue._engine.notices import RUN_AT_IS_OF_REAL_TIME, cache_skips_effect, outputs_bypass_wrapper
 from durable_queue._engine.registry.arguments import arguments_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.registry.wrappers import WrappedType
+from durable_queue._engine.simulation import random_source
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue._util.facts import facts_text
 from durable_queue._util.placeholders import placeholders_in
 from durable_queue.calls import Call, Output, source_of
-from durable_queue.clock import EPOCH, QueueClock
+from durable_queue.clock import EPOCH, QueueClock, is_past_only_by_default
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, to_micros
@@ -106,6 +106,7 @@ class Drafter:
         id_generator: the application's source of ids; None for random ones.
         id_length: the least length of a new id.
         hooks: the application's.
+        random_bytes: the source of chance in ids.
     """
 
     def __init__(
@@ -120,6 +121,7 @@ class Drafter:
         self.clock = clock
         self.id_generator = id_generator
         self.id_length = 32 if id_generator is None else 1
+        self.random_bytes = random_source(clock)
         self._newest: datetime | None = None
 
     def created_at(self, now: datetime) -> datetime:
@@ -158,7 +160,7 @@ class Drafting:
         self._nodes = list(nodes)
         self._now = now.astimezone(UTC)
         self._names: dict[Call[Any], str] | None = None
-        self._ids = _RandomIds(self._now)
+        self._ids = _RandomIds(self._now, drafter.random_bytes)
         # The options of the last node, and a record that has them.
         self._options: dict[str, Any] | None = None
         self._template = _BLANK
@@ -225,6 +227,10 @@ class Drafting:
                 raise
             which = _which_call(node.task, [one.task for one in self._nodes[:given]])
             raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
+        if options.get("run_at") is not None and is_past_only_by_default(
+            self._drafter.clock, options["run_at"]
+        ):
+            task_type.notices.warn(RUN_AT_IS_OF_REAL_TIME)
         if record.in_order:
             _check_in_order(node, task_type, takes_outputs=bool(outputs))
         return Draft(
@@ -364,7 +370,8 @@ class _RandomIds:
     neighbours there, and one commit touches few pages.
     """
 
-    def __init__(self, now: datetime) -> None:
+    def __init__(self, now: datetime, random_bytes: Callable[[int], bytes]) -> None:
+        self._random_bytes = random_bytes
         self._prefix = (to_micros(now) // 1000 % 2**48) << 80 | _UUID7_MARKS
         self._number: int | None = None
         self._steps: list[int] = []
@@ -372,9 +379,9 @@ class _RandomIds:
     def next(self) -> str:
         """Return a new id."""
         if self._number is None:
-            self._number = int.from_bytes(urandom(10))
+            self._number = int.from_bytes(self._random_bytes(10))
         else:
-            self._steps = self._steps or list(memoryview(urandom(4 * CHECKPOINT_EVERY)).cast("I"))
+            self._steps = self._steps or list(memoryview(self._random_bytes(4 * CHECKPOINT_EVERY)).cast("I"))
             self._number += 1 + self._steps.pop()
         return (self._prefix | self._number & _UUID7_RANDOM).to_bytes(16).hex()
 

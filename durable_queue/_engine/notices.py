@@ -302,7 +302,26 @@ KEY_IS_CANCELLED = Notice(
 CLOCK_STANDS_STILL = Notice(
     "fake clock",
     "a wait does not end, because a task of {} waits for a later time and the fake clock stands still; the wait's "
-    "timeout follows that clock too. Call durable_queue.testing.advance(queue, clock, seconds) before you wait",
+    "timeout follows that clock too. Use durable_queue.testing.simulate, whose clock moves by itself, or call "
+    "durable_queue.testing.advance(queue, clock, seconds) before you wait",
+)
+
+TIMEOUT_CANNOT_PASS = Notice(
+    "fake clock",
+    "a task of {} is still running, and cannot reach its timeout while the fake clock stands still. To test a timeout, "
+    "use durable_queue.testing.simulate, whose clock moves while the function sleeps",
+)
+
+GRACE_CANNOT_PASS = Notice(
+    "fake clock",
+    "a stop waits for a task of {}, and its grace cannot end while the fake clock stands still. To test a grace, use "
+    "durable_queue.testing.simulate, whose clock moves while the function sleeps",
+)
+
+RUN_AT_IS_OF_REAL_TIME = Notice(
+    "start of the fake clock",
+    "a task of {} is due at once, because its run_at is before the year 2030, in which the fake clock begins. If the "
+    "time comes from datetime.now, make the clock with start=datetime.now(UTC)",
 )
 
 ZONE_IS_LOST = Notice(

@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.hooks import Hooks
+from durable_queue._engine.simulation import Pacer, resting
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
 from durable_queue._util.storage_faults import fault_of, name_with_cause
 from durable_queue.clock import QueueClock, within
@@ -41,6 +42,7 @@ class Faults:
         delay: how long to wait after a failure.
         emit: publishes an event.
         hooks: their observer sees each failure.
+        pacer: that of a queue in simulated time.
 
     Attributes:
         consecutive: how often in a row the storage has failed; 0 while it works.
@@ -50,9 +52,14 @@ class Faults:
     """
 
     def __init__(
-        self, clock: QueueClock, delay: timedelta, emit: Callable[[QueueEvent], None], hooks: Hooks
+        self,
+        clock: QueueClock,
+        delay: timedelta,
+        emit: Callable[[QueueEvent], None],
+        hooks: Hooks,
+        pacer: Pacer | None = None,
     ) -> None:
-        self._hooks = hooks
+        self._hooks, self._pacer = hooks, pacer
         self.is_failing = False
         self._clock = clock
         self.delay = delay
@@ -161,8 +168,11 @@ class Faults:
 
     async def wait(self, until: asyncio.Event | None = None) -> None:
         """Sleep for the retry delay, or until an event is set."""
+        await resting(self._pacer, self._wait(until or asyncio.Event()))
+
+    async def _wait(self, until: asyncio.Event) -> None:
         with suppress(TimeoutError):
-            await within(self._clock, self.delay, (until or asyncio.Event()).wait(), "")
+            await within(self._clock, self.delay, until.wait(), "")
 
     async def retry(
         self,

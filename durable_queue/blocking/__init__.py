@@ -24,6 +24,7 @@ import durable_queue
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.methods.register import RegisterOptions, handler_decorator
 from durable_queue._engine.methods.waits import MIN_READ_SECONDS
+from durable_queue._engine.simulation import default_clock
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
 from durable_queue._own_storage import storage_at
 from durable_queue._util.checks import check_name, check_optional_delay
@@ -161,7 +162,7 @@ class BlockingQueue:
 
     @_constructor(DurableQueue.__init__)
     def __init__(self, storage: QueueStorage | str | os.PathLike[str], **options: Any) -> None:
-        self._clock: QueueClock = options.get("clock") or SystemQueueClock()
+        self._clock: QueueClock = options.get("clock") or default_clock()
         self._stop_grace: Duration | None = options.get("stop_grace")
         with without_our_frames:
             self._storage = storage_at(storage) if isinstance(storage, str | os.PathLike) else storage
@@ -295,7 +296,9 @@ class BlockingQueue:
         async def work() -> None:
             engine.binding.bind()
             with as_worker(database) as report:
-                await UntilDone(engine, engine.writer, engine.worker, engine.lifecycle).run(report)
+                await UntilDone(engine, engine.writer, engine.worker, engine.lifecycle, engine.waits).run(
+                    report
+                )
 
         with without_our_frames:
             engine.check_can_wait("work_until_done")

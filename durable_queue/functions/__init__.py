@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
+from types import CellType
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 import durable_queue
@@ -163,6 +164,12 @@ def _wrapped(function: Callable[..., Any], cached_name: str | None) -> Callable[
         return function(*args, **kwargs)
 
     return wraps(function)(awaiting if is_coroutine_function(function) else calling)
+
+
+def cell_of(decorated: Any) -> CellType:
+    """Return the variable in which a result of `_wrapped` keeps the user's function, so that a test can replace it."""
+    cell: CellType = decorated.__closure__[decorated.__code__.co_freevars.index("function")]
+    return cell
 
 
 def _note_cached_call(name: str) -> None:

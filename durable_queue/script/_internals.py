@@ -55,12 +55,15 @@ class Internals:
         registry: its functions.
         clock: its clock.
         limiter: its limits and gates.
+        is_in_simulation: whether `simulate` moves the clock.
     """
 
     def __init__(self, queue: ScriptQueue) -> None:
         self._queue, self._engine = queue, engine_of(queue.asynchronous)
         self.registry, self.clock = self._engine.registry, self._engine.clock
         self.limiter = self._engine.limiter
+        self.is_in_simulation = self._engine.pacer is not None
+        self._moves_clock = isinstance(self.clock, FakeQueueClock) and not self.is_in_simulation
         # An attempt sets `_is_asked` to wake the caller's thread.
         # That thread sets `_has_answered` with its next call into the loop.
         self._is_asked, self._has_answered = asyncio.Event(), asyncio.Event()
@@ -132,8 +135,8 @@ class Internals:
     def drain(self, *, within: float, timeout: float) -> DrainResult:
         """Drain the queue; raise TimeoutError sooner if an attempt asks whether the caller has seen Ctrl+C.
 
-        With a fake clock `within` and `timeout` are ignored. The wait then ends with TimeoutError while the storage
-        fails, and with QueueStateError if a task with endless retries keeps failing.
+        With a fake clock `within` and `timeout` are ignored. Outside `simulate`, the wait then ends with TimeoutError
+        while the storage fails, and with QueueStateError if a task with endless retries keeps failing.
         """
         queue, is_fake = self._queue.asynchronous, isinstance(self.clock, FakeQueueClock)
 
@@ -145,7 +148,7 @@ class Internals:
             try:
                 while not await self._ends_soon(draining, asked):
                     self._check_can_end()
-                    if is_fake and self.is_storage_failing:
+                    if self._moves_clock and self.is_storage_failing:
                         raise TimeoutError
                 if not draining.done():
                     raise TimeoutError
@@ -160,7 +163,7 @@ class Internals:
 
     def _check_can_end(self) -> None:
         task = self._engine.log.keeps_failing
-        if task and task.last_failure and isinstance(self.clock, FakeQueueClock):
+        if task and task.last_failure and self._moves_clock:
             raise QueueStateError(
                 f"task {task.id!r} of type {task.type!r} has failed {MANY_FAILURES:,} times under a fake clock, last "
                 f"with {task.last_failure.error_type}, and is retried without end; let it succeed in this test"
@@ -210,8 +213,8 @@ class Internals:
     async def _ends_soon(self, *work: asyncio.Future[Any]) -> bool:
         """Return whether one of these ends in a moment. A fake clock has to pass the delay after a failed write."""
         done, _ = await asyncio.wait(work, timeout=_LOOK_EVERY, return_when=asyncio.FIRST_COMPLETED)
-        if not done and self.is_storage_failing and isinstance(self.clock, FakeQueueClock):
-            self.clock.advance(self._engine.faults.delay)
+        if not done and self.is_storage_failing and self._moves_clock:
+            cast(FakeQueueClock, self.clock).advance(self._engine.faults.delay)
         return bool(done)
 
     def cut_short(self) -> list[str]:

@@ -87,7 +87,10 @@ class Waiting:
             return True
         if (awaited := self._next_to_come()) is None:
             return self._is_drained()
-        if not self._skip_time(awaited):
+        if self._internals.is_in_simulation:
+            # One long wait, because the simulation has to see whether it can end.
+            self._queue.wait(awaited.id)
+        elif not self._skip_time(awaited):
             on_long_wait(awaited)
             self._queue.call(asyncio.sleep(TICK))
         return False

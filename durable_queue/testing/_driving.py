@@ -8,11 +8,13 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any, overload
 
+from durable_queue._engine.simulation import check_made_in_block
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock, as_timedelta
-from durable_queue.errors import QueueClosedError
+from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.health import RunState
 from durable_queue.queue import DrainResult, DurableQueue, engine_of
+from durable_queue.testing._pacer import QueuePacer
 
 
 @overload
@@ -22,10 +24,33 @@ def run_until_idle(queue: BlockingQueue) -> DrainResult: ...
 def run_until_idle(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, DrainResult] | DrainResult:
     """Wait until no task is running or ready to start, without moving the clock. Await it for a `DurableQueue`.
 
+    Inside `simulate`, it does not wait for a function that sleeps on the clock.
+
     Returns:
         The result of `DurableQueue.drain`.
     """
-    return queue.drain()
+    inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
+    if not isinstance(inner, DurableQueue) or engine_of(inner).pacer is None:
+        return queue.drain()
+    return queue.call(_until_idle(inner)) if isinstance(queue, BlockingQueue) else _until_idle(inner)
+
+
+async def _until_idle(queue: DurableQueue) -> DrainResult:
+    await _advance_simulation(queue, timedelta(0), "run_until_idle", [RunState.RUNNING])
+    return await engine_of(queue).waits.remains()
+
+
+async def _advance_simulation(
+    queue: DurableQueue, delta: timedelta, name: str, states: list[RunState]
+) -> None:
+    engine = engine_of(queue)
+    assert isinstance(engine.pacer, QueuePacer)
+    engine.check_can_wait(name)
+    engine.begin_call()
+    check_made_in_block(engine.clock)
+    if queue.run_state not in states:
+        raise QueueStateError(f"the queue is {queue.run_state.value}; {name} needs one that is running")
+    await engine.pacer.advance(delta)
 
 
 @overload
@@ -40,7 +65,8 @@ def crash(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, None] | No
     together with its storage.
 
     A thread cannot be ended. A function in a thread is therefore only asked to stop, and `crash` does not wait for it.
-    The function begins no further step, and its return value is dropped.
+    The function begins no further step, and its return value is dropped. Inside `simulate`, a sleep on the clock ends
+    with `asyncio.CancelledError`, and `crash` waits for such a thread.
     """
     if not isinstance(queue, BlockingQueue):
         return _crash(queue)
@@ -54,9 +80,14 @@ def crash(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, None] | No
 async def _crash(queue: DurableQueue) -> None:
     engine = engine_of(queue)
     in_threads = [attempt for attempt in engine.slots.running if attempt.has_threads]
-    await engine.lifecycle.crash()
-    for attempt in in_threads:
-        attempt.request_cancellation()
+    try:
+        await engine.lifecycle.crash()
+        for attempt in in_threads:
+            attempt.request_cancellation()
+    finally:
+        # Also if the caller is a task of the queue, which the crash has cancelled.
+        if isinstance(engine.pacer, QueuePacer):
+            await engine.pacer.end_sleeps_after_crash()
 
 
 @overload
@@ -68,8 +99,8 @@ def advance(
 ) -> Coroutine[Any, Any, None] | None:
     """Advance the clock, and let the queue run the tasks that become due on the way. Await it for a `DurableQueue`.
 
-    The clock moves from one timer to the next, and waits at each until no task is running or ready. So no task may wait
-    for the clock itself, or `advance` would never return.
+    The clock moves from one timer to the next, and waits at each until no task is running or ready. So a task may wait
+    for the clock only inside `simulate`. Elsewhere `advance` would never return.
 
     Args:
         queue: a queue that is running, paused or in standby.
@@ -83,6 +114,13 @@ def advance(
 
 
 async def _advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta) -> None:
+    if engine_of(queue).pacer is not None:
+        if clock is not engine_of(queue).clock or delta < timedelta(0):
+            raise ValueError("advance takes the queue's own clock, and a delta that is not negative")
+        await _advance_simulation(
+            queue, delta, "advance", [RunState.RUNNING, RunState.PAUSED, RunState.STANDBY]
+        )
+        return
     await _settle(queue)
     left, standby = delta, engine_of(queue).lifecycle.standby
     has_tried = False

@@ -70,6 +70,8 @@ def each_crash(make_queue: MakeQueue, task_or_call: Task | Call[Any]) -> Crashes
     for another task, or for the clock. Unlike in a real crash, the ``except`` and ``finally`` blocks of an interrupted
     task run.
 
+    Inside `simulate`, all runs have that block's clock and stand-ins, and tasks may sleep.
+
     Args:
         make_queue: a function that gets a storage and a clock, and returns a new `DurableQueue` or `BlockingQueue` that
             uses them. The queue must know its task functions, and must not be started.

@@ -14,7 +14,7 @@ class SingleUseThreads(HandlerThreads):
 
     def __init__(self) -> None:
         super().__init__()
-        self._started: list[tuple[threading.Thread, Future[None]]] = []
+        self._started: dict[threading.Thread, Future[None]] = {}
 
     def _submit(self, job: Job) -> None:
         done = uncancellable_future()
@@ -26,14 +26,19 @@ class SingleUseThreads(HandlerThreads):
 
         thread = threading.Thread(target=run, name="durable_queue handler", daemon=True)
         thread.start()
-        self._started.append((thread, done))
+        self._started[thread] = done
 
     async def join(self) -> None:
         """Wait until all have ended, without blocking the event loop, which their functions may need."""
         while self._started:
-            thread, done = self._started.pop()
+            await self.wait_for(next(reversed(self._started)))
+
+    async def wait_for(self, thread: threading.Thread) -> None:
+        """Wait until a thread has ended, if it is one of these."""
+        if (done := self._started.get(thread)) is not None:
             await asyncio.wrap_future(done)
             thread.join()
+            self._started.pop(thread, None)
 
 
 def uncancellable_future() -> Future[None]:

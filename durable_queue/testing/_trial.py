@@ -8,6 +8,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any, TypeAlias
 
+from durable_queue._engine.simulation import default_clock
 from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call
 from durable_queue.clock import FakeQueueClock
@@ -58,7 +59,9 @@ class Trial:
         self.writes = 0
         self._make_queue = make_queue
         self._task = task
-        self._storage, self._clock = _Storage(), FakeQueueClock()
+        simulated = default_clock()
+        self._storage = _Storage()
+        self._clock = simulated if isinstance(simulated, FakeQueueClock) else FakeQueueClock()
         self._is_enqueued = False
 
     async def run_queue(self, *, crash_at: int | None = None, after_commit: bool = False) -> bool:

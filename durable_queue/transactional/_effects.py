@@ -11,7 +11,8 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 import cattrs
 
 from durable_queue._engine.attempts.context import TaskContext
-from durable_queue.clock import Duration, QueueClock, SystemQueueClock, as_timedelta
+from durable_queue._engine.simulation import default_clock
+from durable_queue.clock import Duration, QueueClock, as_timedelta
 from durable_queue.effects import (
     RunningStep,
     checked_result,
@@ -64,7 +65,7 @@ class Effects(ABC, Generic[ConnectionT_co]):
     """
 
     def __init__(self, clock: QueueClock | None, converter: cattrs.Converter | None) -> None:
-        self._clock = clock or SystemQueueClock()
+        self._clock = clock or default_clock()
         self._converter = converter or usual_converter()
 
     @abstractmethod

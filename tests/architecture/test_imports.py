@@ -48,7 +48,8 @@ def test_the_time_is_read_in_one_place():
         if "time" in imports(file) or any(map(asks_datetime, ast.walk(ast.parse(file.read_text("utf-8")))))
     }
 
-    assert readers == {"durable_queue.clock"}
+    # The second one only puts its own sleep in place of that of `time`.
+    assert readers == {"durable_queue.clock", "durable_queue.testing._sleeps"}
 
 
 def asks_datetime(node):

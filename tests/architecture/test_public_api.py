@@ -41,6 +41,7 @@ TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
     "MemoryEffects",
     *("advance", "collect_events", "crash", "run_until_idle"),
+    *("EnqueuedTask", "SimulatedClock", "enqueued", "simulate"),
     *("Crashes", "FakeTaskContext", "each_crash", "make_context", "outline"),
 }
 CONTRACT_TESTS = {"Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteMarker", "make_task"}

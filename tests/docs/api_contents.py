@@ -184,6 +184,7 @@ PAGES = [
         "[Test your program](../../how-to/test-your-program.md) shows these tools at work.",
         {
             "durable_queue.testing": """
+                simulate SimulatedClock enqueued EnqueuedTask
                 make_context FakeTaskContext outline run_until_idle advance crash each_crash Crashes
                 collect_events CollectedEvents FlakyStorage Gate OPERATIONS WRITES MemoryEffects FAKE_START
             """,

@@ -81,6 +81,7 @@ from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
 from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.simulation import open_simulations, stand_in_for
 from durable_queue._engine.threads import ThreadedExit
 from durable_queue._util.fork import Process
 from durable_queue._util.json_text import SCALARS
@@ -184,6 +185,7 @@ class Attempt:
     _timers: tuple[TimerHandle, ...] = ()
 
     cached: CachedAttempt | None = None
+    _stand_in: Callable[..., Any] | None = None
 
     # What is to be written.
     outcome: Outcome | None = None
@@ -302,8 +304,10 @@ class Attempt:
         Every task comes through here, so each part that most tasks do not need is skipped before it is awaited.
         """
         services, task_type = self._services, self._type
+        if services.pacer is not None or open_simulations:
+            await self._begin_in_simulation()
         # With `cache_by`, the look-up comes first and then checks the marker itself.
-        if services.storage.has_markers and not (task_type and task_type.cache_by):
+        if services.storage.has_markers and (self._stand_in or not (task_type and task_type.cache_by)):
             await services.raise_if_marked(self.task)
         if task_type is None or task_type.handler is None:
             raise UnknownTaskTypeError(no_handler(self.task.type))
@@ -311,7 +315,8 @@ class Attempt:
         takes_outputs = task_type.signature and task.takes_outputs
         results = await services.argument_results(task) if takes_outputs else None
         instance = task_type.decode(task, results)
-        if task_type.cache and (found := await self._ask_cache(task, task_type, instance, results)):
+        uses_cache = task_type.cache and self._stand_in is None
+        if uses_cache and (found := await self._ask_cache(task, task_type, instance, results)):
             return found
         if self._start is not None and self._start.is_late:
             # A gate has closed since the claim, or the task has expired.
@@ -322,7 +327,7 @@ class Attempt:
         may_be_spoiled = task_type.cache or (task_type.signature is not None and self._runner is None)
         subprocesses = ended_subprocesses() if may_be_spoiled else None
         try:
-            value = await self._call_handler(task_type, task_type.handler, instance)
+            value = await self._call_handler(task_type, self._stand_in or task_type.handler, instance)
         except SystemExit as error:
             self._backend.raise_if_exit_fails(error)
             raise
@@ -341,6 +346,15 @@ class Attempt:
         if self.cached is None and self._is_simple_result(value):
             return task_type.completed(value, self._elapsed())
         return await self._outcome_of_value(task, task_type, value)
+
+    async def _begin_in_simulation(self) -> None:
+        """Take the stand-in of the handler, which runs in this process, and wait for the first turn."""
+        if self._type is not None and (stand_in := stand_in_for(self._type, self._services.clock)):
+            self._stand_in, self._runner = stand_in, None
+        if (pacer := self._services.pacer) is not None:
+            await pacer.begin_attempt(
+                goes_to_cluster=self._runner is not None and self._runner.watches_hand_offs
+            )
 
     async def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
         # The paths that a parent passes on to its children are not its result.
@@ -448,6 +462,8 @@ class Attempt:
             if error is not None:
                 self.new_tasks = None
                 self.outcome = self._outcome_of_error(error)
+                if self._services.pacer is not None:
+                    self._services.pacer.note_error(self, error)
         finally:
             # Also when the application's `retry_if` raises SystemExit: the slot must not be lost.
             self._phase = "ended"

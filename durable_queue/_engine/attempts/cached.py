@@ -19,6 +19,7 @@ from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
 from durable_queue._engine.notices import cache_skips_effect
 from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.simulation import resting
 from durable_queue._util.templates import Results
 from durable_queue.outcomes import Completed, Outcome, Requeued
 from durable_queue.tasks import StoredTask
@@ -96,7 +97,7 @@ class CachedAttempt:
         while turns.is_taken(call) and self._may_start():
             self.has_waited = True
             self._turn_is_free = turns.when_free(call)
-            await self._turn_is_free.wait()
+            await resting(self._backend.services.pacer, self._turn_is_free.wait())
         if turns.is_taken(call) or (self.has_waited and not self._may_start()):
             return False
         turns.take(call)

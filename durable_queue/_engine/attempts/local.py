@@ -22,6 +22,7 @@ from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.notices import Notice
+from durable_queue._engine.simulation import Pacer, resting
 from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
@@ -85,10 +86,11 @@ class Services:
         drafter: Drafter,
         encrypting: Encrypting,
         is_started: Callable[[], bool],
+        pacer: Pacer | None = None,
     ) -> None:
         self.storage, self.clock, self.faults = storage, clock, faults
         self.limiter, self.progress, self.drafter, self.encrypting = limiter, progress, drafter, encrypting
-        self.is_started = is_started
+        self.is_started, self.pacer = is_started, pacer
         self.threads = HandlerThreads()
         self.survives_exits = False
         self._step_store: StepStore | None = None
@@ -118,7 +120,8 @@ class Services:
         from durable_queue._engine.attempts.steps import Steps  # noqa: PLC0415 - most programs have no steps
 
         self._step_store = self._step_store or StepStore(self.storage, self.faults, self.is_started)
-        return Steps(task, cancel_requested, self._step_store, self.drafter.registry.converter, on_exit)
+        converter = self.drafter.registry.converter
+        return Steps(task, cancel_requested, self._step_store, converter, on_exit, pacer=self.pacer)
 
     async def argument_results(self, task: StoredTask) -> Results:
         """Return the results that a task takes as arguments; a storage that fails costs it no attempt."""
@@ -197,7 +200,10 @@ class LocalBackend(Backend):
     async def wait_cancel_requested(self) -> None:
         if self.is_cancel_requested:
             return
-        await self._in_loop(self._cancel_requested.wait())
+        await self._in_loop(self._wait_for_request())
+
+    async def _wait_for_request(self) -> None:
+        await resting(self.services.pacer, self._cancel_requested.wait())
 
     def report_progress(self, fraction: float, message: str | None) -> None:
         task = self.task
@@ -237,7 +243,10 @@ class LocalBackend(Backend):
             raise HandOffError(f"task {task.id!r} is handed off already")
         if self.requested is not None:
             raise HandOffError(f"task {task.id!r} is postponed; an attempt postpones or hands off, not both")
-        reference = default_reference(task) if reference is None else check_name(reference, "reference")
+        if reference is None:
+            reference = default_reference(task, self.services.drafter.random_bytes)
+        else:
+            reference = check_name(reference, "reference")
         deadline = None if deadline is None else check_instant(deadline, "deadline")
         self.requested = HandedOff(reference=reference, deadline=deadline)
         return reference

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import re
+from collections.abc import Callable
 from typing import NamedTuple
 
 from durable_queue._util.checks import NAME_LIMIT
@@ -13,11 +13,11 @@ _ON_CLUSTER = r"dask:\w{16}:"
 _REFERENCE = r"dask:(\w{16}):(\w{16}):(\w{16}):(\d+):(.+)"
 
 
-def default_reference(task: StoredTask) -> str:
+def default_reference(task: StoredTask, random_bytes: Callable[[int], bytes]) -> str:
     """Return a reference that no earlier attempt of a claimed task has had (S9.3); call it once for a hand-off."""
     reference = f"{task.id}:{task.attempts}"
     # Random, because the clock may stand still, and a count would start again wherever a writer drops it.
-    return f"{reference}:{os.urandom(8).hex()}" if task.attempts_reset else reference
+    return f"{reference}:{random_bytes(8).hex()}" if task.attempts_reset else reference
 
 
 def is_on_cluster(task: StoredTask) -> bool:

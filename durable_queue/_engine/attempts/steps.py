@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
@@ -12,6 +13,7 @@ import cattrs
 
 from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.attempts.step_store import StepStore
+from durable_queue._engine.simulation import Pacer
 from durable_queue._engine.threads import Returned, Threads
 from durable_queue._util import json_text
 from durable_queue._util.checks import is_coroutine_function
@@ -40,6 +42,7 @@ class Steps:
         store: has the results.
         converter: encodes them.
         on_exit: gets the SystemExit of a plain function, and may raise another error in its place.
+        pacer: that of a queue in simulated time.
 
     Attributes:
         running: those whose functions are being called.
@@ -56,6 +59,8 @@ class Steps:
         store: StepStore,
         converter: cattrs.Converter,
         on_exit: Callable[[SystemExit], None],
+        *,
+        pacer: Pacer | None,
     ) -> None:
         self.running: set[RunningStep] = set()
         self.unfinished: set[str] = set()
@@ -67,6 +72,7 @@ class Steps:
         self._store = store
         self._converter = converter
         self._on_exit = on_exit
+        self._enclosure = nullcontext if pacer is None else pacer.step
         self._stopped = asyncio.Event()
         self._stored: asyncio.Task[frozenset[str]] | None = None
         self._begun: set[str] = set()
@@ -175,7 +181,8 @@ class Steps:
         cancellations, token = caller.cancelling(), running_step.set(running)
         self.running.add(running)
         try:
-            value = await call()
+            async with self._enclosure():
+                value = await call()
         except EffectDoneError:
             # The thread of an abandoned attempt has marked this step first; its result counts.
             if not running.is_marked:

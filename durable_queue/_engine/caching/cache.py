@@ -15,6 +15,7 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import cache, partial
+from itertools import takewhile
 from typing import NamedTuple, TypeVar, cast
 
 from durable_queue._caching import names
@@ -33,6 +34,7 @@ from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.simulation import open_simulations, simulation_of, stand_in_for
 from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads
 from durable_queue._util.json_text import JsonText
@@ -287,6 +289,8 @@ class Cache:
 
         A hit behind any other task has to wait for its turn, because that task may write one of its files.
         """
+        if (open_simulations or simulation_of(self._clock)) and not (tasks := self._before_stand_ins(tasks)):
+            return []
         if self.by_value.may_hit(tasks[0]):
             return await self.by_value.leading_hits(tasks)
         if self._prefetched_for(tasks[0]) is None:
@@ -317,6 +321,15 @@ class Cache:
             hits.append(outcome)
             self._prefetched.pop(call.task.id, None)
         return hits
+
+    def _before_stand_ins(self, tasks: Sequence[StoredTask]) -> list[StoredTask]:
+        """Return the tasks up to the first one whose function has a stand-in, which bypasses the cache."""
+        types = self._registry.types
+        return list(
+            takewhile(
+                lambda task: task.type in types and not stand_in_for(types[task.type], self._clock), tasks
+            )
+        )
 
     async def _prefetch(self, tasks: Sequence[StoredTask]) -> None:
         # The directory is read once, because each system call releases the GIL. `_prefetched_for` notices a change.

@@ -48,6 +48,7 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.standstill import watching
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.run_status import Move, Phase
@@ -339,6 +340,9 @@ class Lifecycle:
             self.binding.unbind()
         # This comes last, so that the stop is complete if the caller gives up or another one starts the queue.
         await self._warn_of_cancelled()
+        # A close is often the exit of a `with` block, where a further error would hide the first one.
+        if self._parts.pacer is not None and not self._status.is_closing:
+            self._parts.pacer.raise_error()
         return interrupted
 
     async def _warn_of_cancelled(self) -> None:
@@ -376,6 +380,11 @@ class Lifecycle:
         self._parts.services.cache.turns.wake_all()
         return stop
 
+    def end_grace(self) -> None:
+        """Have the stop that is under way interrupt the handlers now."""
+        if self._stop is not None:
+            self._limit_grace(self._stop, timedelta(0))
+
     def _limit_grace(self, stop: _Stop, grace: timedelta) -> None:
         def end_grace() -> None:
             # The runners count real time, which a fake clock may have overtaken.
@@ -391,7 +400,9 @@ class Lifecycle:
 
     async def _carry_out(self, stop: _Stop) -> list[str]:
         try:
-            interrupted = await self._end_handlers(stop)
+            ending, pacer = self._end_handlers(stop), self._parts.pacer
+            with watching(self._parts, (), has_grace=lambda: bool(stop.grace_timers)):
+                interrupted = await (ending if pacer is None else pacer.drive_stop(ending))
             await self._parts.runners.wait_stopped()
             if self._abandoned:
                 await self._publish_stopped()

@@ -12,12 +12,12 @@ import logging
 from collections.abc import Callable
 from datetime import timedelta
 
-from durable_queue._engine.events.notifier import Waiter
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.methods.standstill import StandstillWatch
+from durable_queue._engine.methods.standstill import watching
+from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue.errors import StorageError
 from durable_queue.health import Consumer, RunState
@@ -45,8 +45,11 @@ def runs_tasks(holder: Consumer | None) -> bool:
 class UntilDone:
     """One call of `work_until_done`."""
 
-    def __init__(self, parts: Parts, writer: Writer, worker: Worker, lifecycle: Lifecycle) -> None:
+    def __init__(
+        self, parts: Parts, writer: Writer, worker: Worker, lifecycle: Lifecycle, waits: Waits
+    ) -> None:
         self._parts, self._writer, self._worker, self._lifecycle = parts, writer, worker, lifecycle
+        self._waits = waits
         self._expected_stops = lifecycle.stop_calls
         self._awaited: StoredTask | None = None
         self._looked_at: tuple[int, int] | None = None
@@ -63,7 +66,7 @@ class UntilDone:
         self._parts.services.set_survives_exits(survives=True)
         while await self._start(report):
             report()
-            await self._work()
+            await self._waits.paced(self._work())
             await self._stop()
             if self._is_stopped_by_others or not (await self._find_work() or await self._has_new_waiting()):
                 return
@@ -139,14 +142,8 @@ class UntilDone:
         return is_idle and (self._is_done or self._looked_at != self._version)
 
     async def _wait_for_news(self) -> None:
-        watch = None
-        if self._awaited and self._parts.clock.is_simulated:
-            watch = StandstillWatch(self._parts, Waiter([self._awaited.id]))
-        try:
+        with watching(self._parts, [self._awaited.id] if self._awaited else []):
             await self._parts.notifier.until(self._has_news)
-        finally:
-            if watch is not None:
-                watch.cancel()
 
     async def _find_work(self) -> StoredTask | None:
         """Return a task that the worker has to stay for."""

@@ -18,7 +18,7 @@ from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microsec
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock, TimerHandle
-from durable_queue.gates import ManualGate
+from durable_queue.gates import ManualGate, is_probing
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -289,6 +289,11 @@ class Limiter:
     def has_keyed_rate(self, task_type: str) -> bool:
         """Whether a rate limit with `key_of` applies to a type."""
         return any(rate.has_key_of and rate.applies_to(task_type) for rate in self.rates)
+
+    @property
+    def is_probing(self) -> bool:
+        """Whether a gate waits for the answer of its probe."""
+        return any(map(is_probing, self._gates.values()))
 
     def is_gated(self, name: str) -> bool:
         """Whether a gate that a type requires is closed."""

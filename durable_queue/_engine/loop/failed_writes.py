@@ -98,6 +98,11 @@ class FailedWrites:
             for task in (*single.claimed, *(attempt.task for attempt in single.attempts))
         }
 
+    @property
+    def stalls_writer(self) -> bool:
+        """Whether `find_stored` waits for the delay, so that nothing is written until the clock has moved."""
+        return self._is_due in self._notifier.conditions.values() and not self._is_due()
+
     def blocks_claims(self, single: Batch | None) -> bool:
         """Whether a new claim, or a repeated one, would overtake a write whose fault may be transient."""
         return (single is None or single is not self._taken) and self.waiting[0].failures < MAX_WRITE_FAILURES

@@ -17,6 +17,7 @@ class OutcomeSettings:
     def __init__(self, keep_failures: int, random_fraction: Callable[[], float] | None) -> None:
         self.keep_failures = keep_failures
         self._random_fraction = random_fraction or random.random
+        self._is_given = self._random_fraction != random.random
 
     def draw_jitter(self) -> float:
         """Return a random number in [0, 1); 0.5 if the application's source is faulty, so that no outcome is lost."""
@@ -25,7 +26,7 @@ class OutcomeSettings:
                 return fraction
         return 0.5
 
-    def fix_jitter(self) -> None:
+    def fix_jitter(self, source: Callable[[], float] = lambda: 0.5) -> None:
         """Make the jitter the same in every run of a test, unless the application has given a source of its own."""
-        if self._random_fraction == random.random:
-            self._random_fraction = lambda: 0.5
+        if not self._is_given:
+            self._random_fraction = source

@@ -44,6 +44,7 @@ from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
+from durable_queue._engine.simulation import Pacer, WatchedStorage
 from durable_queue._engine.storage_faults import Faults
 from durable_queue.clock import QueueClock
 from durable_queue.storage import QueueStorage
@@ -58,6 +59,7 @@ class Options(NamedTuple):
     """The arguments of a `DurableQueue`, after they have been checked."""
 
     clock: QueueClock
+    pacer: Pacer | None
     hooks: Hooks
     settings: OutcomeSettings
     encryption: Keys | None
@@ -103,6 +105,7 @@ class Parts(ABC):
         "notifier",
         "options",
         "outages",
+        "pacer",
         "precedence",
         "progress",
         "ready",
@@ -121,15 +124,17 @@ class Parts(ABC):
     def __init__(self, given_storage: QueueStorage, options: Options, register: Callable[..., None]) -> None:
         clock, hooks, settings = options.clock, options.hooks, options.settings
         self.options, self.clock, self.hooks, self.settings = options, clock, hooks, settings
+        self.pacer = pacer = options.pacer
         self.status = status = RunStatus()
         self.notifier = notifier = Notifier(clock)
 
         # The storage
         layer = encryption_layer(given_storage, options.encryption)
-        self.storage = storage = StorageBoundary(layer or given_storage)
+        boundary = StorageBoundary if pacer is None else WatchedStorage
+        self.storage = storage = boundary(layer or given_storage)
         self.encrypting = encrypting = Encrypting(storage, layer)
         self.batching = Batching(is_atomic=storage.is_atomic)
-        self.faults = faults = Faults(clock, options.storage_retry_delay, notifier.emit, hooks)
+        self.faults = faults = Faults(clock, options.storage_retry_delay, notifier.emit, hooks, pacer)
         self.timers = timers = Timers(storage, clock, status, self._wake_if_started)
         self.arrivals = Arrivals(
             storage, notifier, status=status, timers=timers, on_requests=self._take_requests
@@ -169,6 +174,7 @@ class Parts(ABC):
             drafter=drafter,
             encrypting=encrypting,
             is_started=lambda: status.is_started,
+            pacer=pacer,
         )
         self.slots = slots = Slots(
             options.max_concurrent_tasks,

@@ -73,12 +73,15 @@ class Worker:
             or parts.timers.may_be_ready
             or failed.is_backing_off
             or (parts.resolver is not None and parts.resolver.is_busy)
+            or (parts.pacer is not None and parts.pacer.holds_worker())
         )
 
     def take_batch(self) -> Batch | None:
         """Return the work that is due, or None."""
         parts = self._parts
         if not parts.status.is_started or parts.failed.is_backing_off or parts.status.process.in_forked_child:
+            return None
+        if parts.pacer is not None and parts.pacer.holds_worker():
             return None
         failed, timers = parts.failed, parts.timers
         if failed.singles:

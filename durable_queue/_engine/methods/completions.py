@@ -49,12 +49,7 @@ class Completions:
     async def take(self) -> list[StoredTask]:
         """Return the records that have ended since the last call, and wait if there is none; empty at the end."""
         try:
-            waiter = self._waiter or await self._writer.read(self._begin())
-            if not (waiter.ended or waiter.done.done()):
-                waiter.has_news.clear()
-                await self._waits.in_time(
-                    waiter.has_news.wait(), waiter, self._ids, self.time_left(), self._timeout
-                )
+            waiter = await self._waits.paced(self._wait_for_news(), self._ids)
             if not waiter.ended and (error := waiter.done.result()) is not None:
                 raise error
         except BaseException:
@@ -63,6 +58,15 @@ class Completions:
         # A look at the storage finds many at once, in the order of their ids.
         ended, waiter.ended = sorted(waiter.ended.values(), key=attrgetter("updated_at")), {}
         return ended
+
+    async def _wait_for_news(self) -> StreamWaiter:
+        waiter = self._waiter or await self._writer.read(self._begin())
+        if not (waiter.ended or waiter.done.done()):
+            waiter.has_news.clear()
+            await self._waits.in_time(
+                waiter.has_news.wait(), waiter, self._ids, self.time_left(), self._timeout
+            )
+        return waiter
 
     async def _begin(self) -> StreamWaiter:
         self._check()

@@ -8,6 +8,7 @@ with the transaction, so that the next consumer goes on there after a crash. Nam
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -157,8 +158,9 @@ class RetryGroup(Operation[int]):
     ending: tuple[str, ...] = ()
 
     async def run(self, target: Target, caller: Caller) -> int | Operation[int]:
-        with suppress(TaskNotFoundError):
-            await target.waits.wait_all(self.ending, None)
+        if self.ending:
+            with suppress(TaskNotFoundError):
+                await target.waits.paced(target.waits.wait_all(self.ending, None), self.ending)
         return await super().run(target, caller)
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
@@ -230,18 +232,18 @@ class Reschedule(Operation[str]):
         async def decide(tx: Transaction) -> str:
             if self.delay is not None or self.run_at is not None:
                 await _refuse_interrupted(target, tx, self.task_id)
-            return await self.decide(tx)
+            return await self.decide(tx, target.parts.drafter.random_bytes)
 
         return await caller.change(decide, lambda _: self.written(target.parts))
 
-    async def decide(self, tx: Transaction) -> str:
+    async def decide(self, tx: Transaction, random_bytes: Callable[[int], bytes] = urandom) -> str:
         return await rescheduling.reschedule(
             tx,
             self.task_id,
             delay=self.delay,
             run_at=self.run_at,
             priority=self.priority,
-            extra_id=urandom(16).hex(),
+            extra_id=random_bytes(16).hex(),
         )
 
     def written(self, parts: Parts) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -16,10 +16,11 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.hints import deletion_hint, hold_hint
-from durable_queue._engine.methods.standstill import StandstillWatch
+from durable_queue._engine.methods.standstill import watching
+from durable_queue._engine.simulation import check_made_in_block, open_simulations
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.pause import Pause
-from durable_queue.clock import FakeQueueClock, within
+from durable_queue.clock import within
 from durable_queue.errors import (
     CorruptRecordError,
     QueueClosedError,
@@ -51,9 +52,18 @@ class Waits:
         self._writer = writer
         self._worker = worker
         self._storage, self._clock = parts.storage, parts.clock
-        self._has_fake_clock = isinstance(parts.clock, FakeQueueClock)
         self._status, self._notifier = parts.status, parts.notifier
         self._poller: asyncio.Task[None] | None = None
+
+    def paced(self, wait: Coroutine[Any, Any, T], ids: Collection[str] = ()) -> Awaitable[T]:
+        """Return a wait of the application for these tasks. Under `simulate`, time passes while it is awaited."""
+        if open_simulations:
+            try:
+                check_made_in_block(self._clock)
+            except QueueStateError:
+                wait.close()
+                raise
+        return wait if self._parts.pacer is None else self._parts.pacer.drive(wait, ids)
 
     async def drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
         """Return what remains once nothing runs and nothing becomes ready within the horizon."""
@@ -86,8 +96,9 @@ class Waits:
 
         while True:
             writer.wake()
-            if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
-                raise TimeoutError(f"the queue was not drained within {timeout}")
+            with watching(self._parts, None if horizon or retries else ()):
+                if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
+                    raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
             if not (
@@ -95,7 +106,11 @@ class Waits:
                 and await writer.exclusive(has_more)
             ):
                 break
-        survey = await writer.exclusive(lambda: self._storage.survey(self._clock.now()))
+        return await self.remains()
+
+    async def remains(self) -> DrainResult:
+        """Return how many tasks wait for what."""
+        survey = await self._writer.exclusive(lambda: self._storage.survey(self._clock.now()))
         # A task that is ready and has not started waits for a gate or a rate.
         scheduled = survey.ready + survey.scheduled
         return DrainResult(
@@ -145,8 +160,11 @@ class Waits:
         finally:
             reading.cancel()
 
-    async def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
+    def wait_for_caller(self, ids: Sequence[str], timeout: timedelta | None) -> Awaitable[list[StoredTask]]:
         """Return `wait_all`, unless the caller is a handler of this store."""
+        return self.paced(self._wait_unless_handler(ids, timeout), ids)
+
+    async def _wait_unless_handler(self, ids: Sequence[str], timeout: timedelta | None) -> list[StoredTask]:
         if calling_backend() is not None:
             began = self._clock.monotonic()
             await self.refuse_handler(ids, timeout, began)
@@ -193,7 +211,7 @@ class Waits:
             # The newest is likely to end last, which saves rounds.
             if members := await read(self._storage.get_matching(active, newest_first=True, limit=1)):
                 try:
-                    await self.wait_for_caller([members[0].id], self.left_of(timeout, began))
+                    await self._wait_unless_handler([members[0].id], self.left_of(timeout, began))
                 except TaskNotFoundError:
                     pass
                 except TimeoutError:
@@ -245,16 +263,13 @@ class Waits:
         timeout: timedelta | None,
     ) -> None:
         """Await news for a waiter in what is left of its timeout, or raise a TimeoutError that names a late task."""
-        watch = StandstillWatch(self._parts, waiter) if self._has_fake_clock else None
         try:
-            await within(self._clock, left, news, "")
+            with watching(self._parts, waiter.left):
+                await within(self._clock, left, news, "")
         except TimeoutError:
             late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])
             hint = await self._hold_hint(late, timeout)
             raise TimeoutError(f"task {late!r} had not ended within {timeout}{hint}") from None
-        finally:
-            if watch is not None:
-                watch.cancel()
 
     async def _hold_hint(self, task_id: str, timeout: timedelta | None) -> str:
         # A caller with a timeout of zero only polls, and does not read the message.

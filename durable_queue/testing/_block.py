@@ -1,0 +1,99 @@
+"""What the queues of one ``with simulate()`` block share: the settings, the seed and the errors for the test."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from random import Random
+from typing import TypeAlias
+
+from durable_queue._engine.attempts.attempt import Attempt
+from durable_queue._engine.attempts.errors import original_of
+from durable_queue._engine.attempts.runner import RaisedElsewhere
+from durable_queue.clock import FakeQueueClock
+from durable_queue.errors import TaskCancelledError, TaskTimeoutError
+from durable_queue.outcomes import Completed, Failed, Parked
+from durable_queue.queue import DurableQueue, engine_of
+
+ErrorClasses: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
+
+
+class Block:
+    """The state of one block.
+
+    Attributes:
+        order: picks whose turn it is; None without a seed.
+        queues: those that were made with its clock.
+        errors: those that the test has yet to get, oldest first.
+    """
+
+    def __init__(
+        self,
+        clock: FakeQueueClock,
+        *,
+        seed: int | None,
+        raise_errors: ErrorClasses,
+        max_jumps: int,
+        patience: float | None,
+        call_at_end: Callable[[Callable[[], None]], object],
+    ) -> None:
+        self.clock, self.max_jumps, self.patience, self.call_at_end = clock, max_jumps, patience, call_at_end
+        self._raise_errors = raise_errors
+        # A source for each use, so that one more task does not change the jitter of the others.
+        self.order, self._ids, self._jitter = (
+            None if seed is None else Random(f"{use} {seed}")  # noqa: S311 - nothing secret depends on it
+            for use in ("order", "ids", "jitter")
+        )
+        self.queues: list[DurableQueue] = []
+        self.errors: list[BaseException] = []
+
+    def random_bytes(self, count: int) -> bytes:
+        """Return bytes for new ids."""
+        return os.urandom(count) if self._ids is None else self._ids.randbytes(count)
+
+    def draw_jitter(self) -> float:
+        """Return a fraction for jitter. Without a seed the draws have no order, so only a constant fixes the times."""
+        return 0.5 if self._jitter is None else self._jitter.random()
+
+    def has_other_running(self, queue: DurableQueue) -> bool:
+        """Whether any queue but this one runs tasks."""
+        others = (engine_of(one).status for one in self.queues if one is not queue)
+        return any(one.is_started and one.loop is not None and not one.loop.is_closed() for one in others)
+
+    def note_error(self, attempt: Attempt, raised: BaseException) -> bool:
+        """Keep the error that has ended an attempt if the test is to get it, and return whether it is."""
+        error, outcome = original_of(raised), attempt.outcome
+        if isinstance(outcome, Failed) and attempt.has_timed_out and not self._is_for_test(error):
+            error = TaskTimeoutError(outcome.failure.error).with_traceback(error.__traceback__)
+        # These two outcomes come from errors that are only signals to the queue.
+        if isinstance(outcome, Completed | Parked) or not self._is_for_test(error) or error in self.errors:
+            return False
+        if isinstance(raised, RaisedElsewhere):
+            add_note(error, raised.trace)
+        task = attempt.task
+        add_note(
+            error, f"It was raised in attempt {task.attempts} of a task of {task.type!r}, in {self.clock!r}."
+        )
+        self.errors.append(error)
+        return True
+
+    def _is_for_test(self, error: BaseException) -> bool:
+        if isinstance(error, BaseExceptionGroup):
+            return any(map(self._is_for_test, error.exceptions))
+        if not self._raise_errors or isinstance(error, asyncio.CancelledError | TaskCancelledError):
+            return False
+        # `pytest.fail` raises what is no Exception.
+        return isinstance(error, self._raise_errors) or not isinstance(error, Exception)
+
+    def raise_error(self) -> None:
+        """Raise the oldest of the `errors`, if there is one."""
+        if self.errors:
+            raise self.errors.pop(0)
+
+
+def add_note(error: BaseException, note: str) -> None:
+    """Add a note to an error, unless its class is frozen."""
+    with suppress(AttributeError):
+        error.add_note(note)

@@ -1,0 +1,87 @@
+"""Tells when a simulated queue is *quiet*: no storage call is under way, and every attempt is idle."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from durable_queue._engine.engine import Engine
+from durable_queue._engine.simulation import WatchedStorage
+from durable_queue.storage import CallsUnderWay
+from durable_queue.testing._turns import Turns
+
+QUIET_TURNS = 8
+"""For how many turns of the event loop nothing must happen. News takes up to four to reach its waiter."""
+
+LOOK_EVERY = 0.02
+"""The real seconds between two looks at a queue that works. Most of its work announces its end at once."""
+
+
+class Quiet:
+    """Waits for one queue to become quiet, and counts the real time in which it neither writes nor its clock moves."""
+
+    def __init__(self, engine: Engine, turns: Turns) -> None:
+        assert isinstance(engine.storage, WatchedStorage)
+        self._engine, self._storage, self._turns = engine, engine.storage, turns
+        self._storage.on_end = engine.notifier.check_conditions
+        self._waited, self._progress = 0.0, (0, 0.0)
+
+    def renew_patience(self) -> None:
+        """Count the real time from now."""
+        self._waited = 0.0
+
+    def working(self) -> list[str]:
+        """Return the ids of the tasks whose attempts are not idle."""
+        return [one.task.id for one in self._engine.slots.running if not self._turns.is_idle(one.main_task)]
+
+    async def wait(self, patience: float | None, meanwhile: Callable[[], object] | None) -> bool:
+        """Return True once the queue is quiet, and False if nothing has happened for `patience` real seconds.
+
+        Args:
+            patience: None for no limit.
+            meanwhile: called now and then while the queue works.
+        """
+        loop = asyncio.get_running_loop()
+        while True:
+            began = loop.time()
+            if not self._is_quiet():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(LOOK_EVERY):
+                        await self._engine.notifier.until(self._is_quiet)
+            is_quiet = self._is_quiet() and await self._stays_quiet()
+            if meanwhile is not None and not is_quiet:
+                meanwhile()
+            # Capped, so that neither a suspended process nor a jump of freezegun uses up the patience.
+            self._count(min(loop.time() - began, 5 * LOOK_EVERY))
+            if patience is not None and self._waited > patience:
+                return False
+            if is_quiet:
+                return True
+
+    async def _stays_quiet(self) -> bool:
+        seen = self._activity
+        for _ in range(QUIET_TURNS):
+            await asyncio.sleep(0)
+            if self._activity != seen:
+                return False
+        return self._is_quiet()
+
+    def _count(self, seconds: float) -> None:
+        progress = self._engine.notifier.writes, self._engine.clock.monotonic()
+        self._waited = self._waited + seconds if progress == self._progress else 0.0
+        self._progress = progress
+
+    @property
+    def _activity(self) -> tuple[int, int, int]:
+        return self._storage.begun, self._engine.writer.transactions, self._turns.changes
+
+    def _is_quiet(self) -> bool:
+        engine = self._engine
+        return (
+            (engine.writer.is_idle or engine.failed.stalls_writer)
+            and not (self._storage.under_way or CallsUnderWay.of_running_loop().count)
+            and not (engine.status.is_starting or engine.limiter.is_probing)
+            and not (engine.resolver is not None and engine.resolver.is_busy)
+            and not self.working()
+        )

@@ -1,0 +1,135 @@
+"""The errors of tasks reach the test (S33.6)."""
+
+import asyncio
+
+import pytest
+
+from durable_queue import (
+    MemoryQueueStorage,
+    TaskCancelledError,
+    TaskContext,
+    TaskFailedError,
+    TaskTimeoutError,
+    run,
+    task,
+)
+from durable_queue.testing import advance, run_until_idle, simulate
+from tests.testing.simulation import shop
+from tests.testing.simulation.shop import add, doze, flaky, make_queue
+
+
+@task
+def check() -> None:
+    raise AssertionError("in the task")
+
+
+@task
+async def check_in_group() -> None:
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.to_thread(check))
+
+
+@task
+def fail_the_test() -> None:
+    context = TaskContext.current()
+    context.call(context.step("fail", pytest.fail, "in the task"))
+
+
+@pytest.mark.parametrize(
+    ("function", "error"),
+    [(check, AssertionError), (check_in_group, ExceptionGroup), (fail_the_test, pytest.fail.Exception)],
+)
+def test_a_wait_for_another_task_raises_it_once_and_the_task_fails_as_usual(function, error, store, seed):
+    """S33.6."""
+    with simulate(seed=seed), make_queue(function, store=store) as queue:
+        failing, other = queue.enqueue(function.bind()), queue.enqueue(add.bind(1), delay=60)
+        with pytest.raises(error) as caught:
+            queue.result(other)
+
+        assert queue.get_task(failing).status == "failed"
+        assert (
+            f"attempt 1 of a task of {function.__name__!r}, in simulate(seed={seed})"
+            in caught.value.__notes__[0]
+        )
+        assert queue.result(other) == 2
+
+
+def test_a_retry_does_not_hide_it(seed):
+    """S33.6."""
+    with simulate(seed=seed) as clock, make_queue() as queue:
+        queue.register(check, retries=5)
+        task_id = queue.enqueue(check.bind())
+        with pytest.raises(AssertionError, match="in the task"):
+            advance(queue, clock, 3600)
+
+        assert queue.get_task(task_id).attempts == 1
+
+
+def test_run_raises_it(seed):
+    with simulate(seed=seed), pytest.raises(AssertionError, match="in the task"):
+        run(check.bind(), MemoryQueueStorage(), tasks=[check])
+
+
+def leave_a_check_to_the_close(seed, then=lambda: None):
+    @task
+    def late() -> None:
+        clock.sleep(5)
+        check()
+
+    with simulate(seed=seed) as clock:
+        with make_queue(late) as queue:
+            queue.enqueue(late.bind())
+            run_until_idle(queue)
+        then()
+
+
+def test_without_a_further_wait_the_end_of_the_block_raises_it(seed):
+    """S33.6."""
+    with pytest.raises(AssertionError, match="in the task"):
+        leave_a_check_to_the_close(seed)
+
+
+def test_an_error_of_the_test_itself_names_the_seed_and_the_error_of_the_task():
+    with pytest.raises(ZeroDivisionError) as caught:
+        leave_a_check_to_the_close(7, then=lambda: 1 / 0)
+
+    assert caught.value.__notes__ == [
+        "To repeat this run, use simulate(seed=7).",
+        "A task has also raised AssertionError('in the task').",
+    ]
+
+
+@pytest.mark.parametrize("function", [check, fail_the_test])
+def test_an_empty_tuple_turns_it_off(function):
+    """S33.6."""
+    with simulate(raise_errors=()), make_queue(function) as queue, pytest.raises(TaskFailedError):
+        queue.result(queue.enqueue(function.bind()))
+
+
+def test_exception_matches_errors_and_timeouts_but_no_cancellation(seed):
+    """S33.6."""
+
+    @task
+    def give_up() -> None:
+        raise TaskCancelledError
+
+    with simulate(seed=seed, raise_errors=Exception, sleeps_in=[shop]), make_queue(give_up) as queue:
+        queue.register(doze, timeout=1, replace=True)
+        assert queue.wait(queue.enqueue(give_up.bind())).status == "cancelled"
+        with pytest.raises(TaskTimeoutError):
+            queue.wait(queue.enqueue(doze.bind(5)))
+        with pytest.raises(ConnectionError):
+            queue.wait(queue.enqueue(flaky.bind(1)))
+
+
+@pytest.mark.slow
+def test_a_function_in_another_process_runs_and_its_assertion_reaches_the_test(seed):
+    """S33.6."""
+    with simulate(seed=seed) as clock, make_queue() as queue:
+        queue.register(flaky, run_in="process", timeout=1, replace=True)
+        queue.register(check, run_in="process")
+
+        assert (queue.result(queue.enqueue(flaky.bind(2))), clock.monotonic()) == (3, 2 * shop.HOUR)
+        with pytest.raises(AssertionError, match="in the task") as caught:
+            queue.wait(queue.enqueue(check.bind()))
+        assert "test_errors.py" in caught.value.__notes__[0]

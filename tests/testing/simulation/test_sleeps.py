@@ -1,0 +1,155 @@
+"""Sleeps in simulated time (S33.4)."""
+
+import asyncio
+import sys
+import threading
+import time
+from datetime import timedelta
+from types import ModuleType
+from unittest import mock
+
+import pytest
+
+from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, TaskContext, run, task
+from durable_queue.testing import advance, crash, run_until_idle, simulate
+from tests.testing.simulation import shop
+from tests.testing.simulation.shop import HOUR, doze, make_queue, nap
+
+
+@pytest.mark.parametrize("function", shop.SLEEPERS, ids=lambda function: function.__name__)
+def test_each_way_to_sleep_uses_the_clock(function, seed):
+    """S33.4."""
+    with simulate(seed=seed, sleeps_in=[shop]) as clock, make_queue() as queue:
+        assert (queue.result(queue.enqueue(function.bind(HOUR))), clock.monotonic()) == (HOUR, HOUR)
+
+
+def test_a_package_stands_for_its_modules():
+    with simulate(sleeps_in=[sys.modules[__package__]]), make_queue() as queue:
+        assert queue.result(queue.enqueue(nap.bind(HOUR))) == HOUR
+
+
+def test_the_patches_are_undone_also_after_an_error():
+    """S33.1."""
+    with pytest.raises(KeyError), simulate(sleeps_in=[shop, shop]), simulate(sleeps_in=[shop]):
+        raise KeyError
+
+    assert (shop.time, shop.asyncio, shop.sleep) == (time, asyncio, time.sleep)
+
+
+def test_outside_a_task_a_sleep_is_real_and_a_long_one_of_the_clock_is_refused():
+    """S33.4."""
+    with simulate(sleeps_in=[shop]) as clock:
+        began = time.perf_counter()
+        nap(0.02)
+        clock.sleep(timedelta(seconds=0.02))
+        assert time.perf_counter() - began > 0.02
+        with pytest.raises(QueueStateError, match=r"advance\(queue"):
+            clock.sleep(HOUR)
+        assert clock.monotonic() == 0
+
+
+@pytest.mark.parametrize("is_outside", [False, True])
+def test_a_mock_of_the_sleep_wins(is_outside):
+    patches = [simulate(sleeps_in=[shop]), mock.patch(f"{shop.__name__}.time.sleep")]
+    outer, inner = patches[::-1] if is_outside else patches
+    with outer as first, inner as second, make_queue() as queue:
+        queue.result(queue.enqueue(nap.bind(HOUR)))
+
+    clock, fake = (second, first) if is_outside else (first, second)
+    assert (fake.call_args_list, clock.monotonic()) == ([mock.call(HOUR)], 0)
+    assert isinstance(shop.time, ModuleType)
+    assert not isinstance(shop.time.sleep, mock.Mock)
+
+
+@pytest.mark.parametrize("function", [nap, shop.nap_imported], ids=["module", "imported"])
+def test_a_cached_sleeper_has_one_digest_in_every_block(function, caplog):
+    storage, cached, seconds = MemoryQueueStorage(), task(function.__wrapped__, cache=True), []
+    for _ in range(2):
+        with simulate(sleeps_in=[shop]) as clock:
+            run(cached.bind(HOUR), storage, tasks=[cached])
+            seconds.append(clock.monotonic())
+
+    assert (seconds, caplog.messages) == ([HOUR, 0], [])
+
+
+@pytest.mark.parametrize(("function", "status", "seconds"), [(doze, "failed", 60), (nap, "completed", HOUR)])
+def test_a_timeout_cancels_a_coroutine_and_does_not_wake_a_thread(function, status, seconds, seed):
+    """S33.4."""
+    with simulate(seed=seed, sleeps_in=[shop]) as clock, make_queue() as queue:
+        queue.register(function, timeout=60, replace=True)
+
+        assert (queue.wait(queue.enqueue(function.bind(HOUR))).status, clock.monotonic()) == (status, seconds)
+
+
+def test_the_timeout_of_a_task_wins_a_tie(seed):
+    """S33.2."""
+    with simulate(seed=seed, sleeps_in=[shop]), make_queue() as queue:
+        queue.register(doze, timeout=60, replace=True)
+
+        assert queue.wait(queue.enqueue(doze.bind(60))).last_failure.error_type == "TaskTimeoutError"
+
+
+def test_a_crash_ends_the_sleeps_and_waits_for_their_threads(store, seed):
+    """S33.4."""
+    ended = []
+
+    @task
+    def stubborn(number: int) -> None:
+        try:
+            clock.sleep(number)
+        except Exception:  # noqa: BLE001 - a crash has to pass this
+            ended.append("caught")
+        finally:
+            time.sleep(0.01)
+            ended.append(number)
+
+    with simulate(seed=seed) as clock, make_queue(stubborn, store=store, max_concurrent_tasks=2) as queue:
+        queue.enqueue_all([stubborn.bind(10), stubborn.bind(20)])
+        advance(queue, clock, 5)
+        crash(queue)
+
+        assert sorted(ended) == [10, 20]
+
+
+async def test_the_end_of_the_block_frees_a_sleeping_thread():
+    """S33.1."""
+    is_free = threading.Event()
+
+    @task
+    def sleeper() -> None:
+        try:
+            clock.sleep(HOUR)
+        finally:
+            is_free.set()
+
+    with simulate() as clock:
+        queue = DurableQueue(MemoryQueueStorage(), tasks=[sleeper])
+        await queue.start()
+        await queue.enqueue(sleeper.bind())
+        await run_until_idle(queue)
+        assert not is_free.is_set()
+
+    # This blocks the event loop, as a synchronous fixture does.
+    assert is_free.wait(10)
+    await queue.close()
+
+
+async def test_work_that_a_task_leaves_behind_sleeps_on_the_clock(seed):
+    replies = []
+
+    async def reply(task_id):
+        await clock.sleep_async(HOUR)
+        await queue.complete_hand_off(task_id, reference="order")
+
+    @task
+    async def order() -> None:
+        context = TaskContext.current()
+        context.hand_off("order")
+        replies.append(asyncio.create_task(reply(context.task_id)))
+
+    with simulate(seed=seed) as clock:
+        async with DurableQueue(MemoryQueueStorage(), tasks=[order]) as queue:
+            record = await queue.wait(await queue.enqueue(order.bind()))
+
+            assert (record.status, clock.monotonic()) == ("completed", HOUR)
+            await replies[0]

@@ -1,0 +1,142 @@
+"""Stand-ins for task functions (S33.7)."""
+
+import asyncio
+from dataclasses import dataclass
+from unittest import mock
+
+import pytest
+
+from durable_queue import FakeQueueClock, MemoryQueueStorage, TaskContext, run, task
+from durable_queue.testing import simulate
+from tests.testing.simulation.shop import HOUR, add, doze, flaky, make_queue
+
+
+async def seven(*_):
+    await asyncio.sleep(0)
+    return 7
+
+
+STAND_INS = {
+    "function": lambda: lambda *_: 7,
+    "coroutine function": lambda: seven,
+    "wrapper": lambda: lambda number: seven(-number),
+    "Mock": lambda: mock.Mock(return_value=7),
+    "MagicMock": lambda: mock.MagicMock(return_value=7),
+    "AsyncMock": lambda: mock.AsyncMock(return_value=7),
+}
+
+
+@pytest.mark.parametrize("kind", STAND_INS)
+@pytest.mark.parametrize("function", [add, doze], ids=["plain", "async"])
+def test_any_callable_stands_in_for_either_kind_of_function(function, kind):
+    """S33.7."""
+    with simulate(stand_ins={function: STAND_INS[kind]()}), make_queue() as queue:
+        assert queue.result(queue.enqueue(function.bind(1))) == 7
+
+
+@pytest.mark.parametrize("kind", [mock.Mock, mock.MagicMock, mock.AsyncMock])
+def test_a_bare_mock_returns_none_and_gets_the_arguments_as_they_were_bound(kind):
+    """S33.7."""
+
+    @task
+    def mail(to: str, subject: str = "", *, copy: str = "") -> None: ...
+
+    with simulate(stand_ins={mail: (sent := kind())}), make_queue(mail) as queue:
+        assert queue.result(queue.enqueue(mail.bind("ada", copy="bob"))) is None
+    sent.assert_called_once_with("ada", copy="bob")
+
+
+def test_it_has_the_retries_and_the_timeout_and_runs_in_this_process(seed):
+    """S33.7."""
+
+    async def slow_once(_):
+        await clock.sleep_async(HOUR if TaskContext.current().attempt == 1 else 0)
+        return 7
+
+    with simulate(seed=seed, stand_ins={flaky: slow_once}) as clock, make_queue() as queue:
+        queue.register(flaky, run_in="process", timeout=10, replace=True)
+
+        assert (queue.result(queue.enqueue(flaky.bind(0))), clock.monotonic()) == (7, 10 + HOUR)
+
+
+@pytest.mark.parametrize(
+    "option", [{"cache": "arguments"}, {"cache_by": lambda a: a}], ids=["cache", "cache_by"]
+)
+def test_it_neither_reads_nor_fills_the_cache(option):
+    """S33.7: the calls 0 and 1 are hits in bulk."""
+    storage, cached = MemoryQueueStorage(), task(add, **option)
+
+    def results(count, stand_ins):
+        with simulate(stand_ins=stand_ins):
+            return run([cached.bind(number) for number in range(count)], storage, tasks=[cached])
+
+    assert results(2, {}) == [1, 2]
+    assert results(3, {cached: lambda _: 7}) == [7, 7, 7]
+    assert results(3, {}) == [1, 2, 3]
+
+
+def test_a_direct_call_gets_it_too_and_only_inside_the_block():
+    """S33.7."""
+
+    @task
+    async def both() -> list[float]:
+        return [add(1), await doze(HOUR)]
+
+    with simulate(stand_ins={add: lambda _: 7, doze: lambda _: 8}), make_queue(both) as queue:
+        assert queue.result(queue.enqueue(both.bind())) == [7, 8]
+    assert add(1) == 2
+
+
+def test_a_spy_reaches_the_real_function():
+    """S33.7."""
+    spy, async_spy = mock.Mock(wraps=add), mock.Mock(wraps=doze)
+    with simulate(stand_ins={add: spy, doze: async_spy}), make_queue() as queue:
+        assert [queue.result(one) for one in queue.enqueue_all([add.bind(1), doze.bind(0)])] == [2, 0]
+    assert (spy.call_count, async_spy.call_count) == (1, 1)
+
+
+def test_a_cached_caller_neither_warns_nor_keeps_the_fake_result(caplog):
+    storage, cached = MemoryQueueStorage(), task(twice, cache=True)
+    with simulate(stand_ins={add: mock.Mock(return_value=7)}):
+        assert run([cached.bind(1), cached.bind(2)], storage, tasks=[cached]) == [14, 14]
+    assert caplog.messages == []
+    with simulate():
+        assert run(cached.bind(1), storage, tasks=[cached]) == 4
+
+
+def twice(number: int) -> int:
+    return 2 * add(number)
+
+
+def test_a_queue_with_another_clock_and_an_inner_block_get_it():
+    """S33.7."""
+    with simulate(stand_ins={add: lambda _: 7}):
+        assert run(add.bind(1), MemoryQueueStorage(), tasks=[add], clock=FakeQueueClock()) == 7
+        with simulate(seed=1):
+            assert run(add.bind(1), MemoryQueueStorage(), tasks=[add]) == 7
+
+
+class Till:
+    @task
+    def price(self, cents: int) -> int:
+        return cents
+
+
+@pytest.mark.parametrize("of_class", [False, True])
+def test_the_key_of_a_method_is_that_of_an_instance_or_of_its_class(of_class):
+    till, other = Till(), Till()
+    with simulate(stand_ins={(Till if of_class else till).price: lambda cents: -cents}):
+        with make_queue(till.price) as queue:
+            assert (queue.result(queue.enqueue(till.price.bind(5))), till.price(5)) == (-5, -5)
+        assert other.price(5) == (-5 if of_class else 5)
+
+
+@dataclass
+class Greet:
+    name: str
+
+
+def test_a_task_class_has_a_stand_in_for_its_handler():
+    with simulate(stand_ins={Greet: lambda task, _context: task.name}), make_queue() as queue:
+        queue.register(Greet, lambda _task, _context: "real", type="greet")
+        assert queue.result(queue.enqueue(Greet("ada"))) == "ada"

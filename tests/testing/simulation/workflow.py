@@ -1,0 +1,98 @@
+"""A workflow with all that could make two runs differ. As a program it prints the digests of its histories."""
+
+import asyncio
+import hashlib
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from durable_queue import BlockingQueue, MemoryQueueStorage, RateLimit, TaskContext, task
+from durable_queue.testing import advance, collect_events, crash, simulate
+
+calls = []
+
+
+def note(what):
+    context = TaskContext.current()
+    calls.append((what, context.task_id, context.attempt, context.now()))
+    return what
+
+
+@task(retries=4)
+def fetch(number: int) -> int:
+    context = TaskContext.current()
+    context.call(context.step("ask", note, f"ask {number}"))
+    try:
+        time.sleep(number % 3 * 7)
+    finally:
+        note(f"awake {number}")
+    context.report_progress(0.5)
+    if context.attempt <= number % 3:
+        raise ConnectionError
+    context.call(context.step("store", note, f"store {number}"))
+    return number
+
+
+@task(retries=1, timeout=10)
+async def convert(number: int) -> int:
+    context = TaskContext.current()
+    await asyncio.gather(*(context.step(side, note, f"{side} {number}") for side in ("left", "right", "top")))
+    await asyncio.sleep(60 if context.attempt == 1 and number % 2 else 1)
+    return number
+
+
+@task(rate_limit=RateLimit(2, per=5))
+def total(numbers: list[int]) -> int:
+    note(f"total {numbers}")
+    return sum(numbers)
+
+
+@task
+def report(size: int) -> int:
+    note(f"report {size}")
+    return total.bind([convert.bind(fetch.bind(number).output).output for number in range(size)]).output
+
+
+@task(retries=2)
+def send(number: int) -> None:
+    note(f"send {number}")
+    time.sleep(4)
+    if number == 1 and TaskContext.current().attempt == 1:
+        raise ConnectionError
+
+
+def history(seed, storage):
+    """Return the calls, the events and the records of one run, with all their ids and times."""
+    calls.clear()
+    with simulate(seed=seed, sleeps_in=[sys.modules[__name__]]) as clock:
+        options = {"tasks": [fetch, convert, total, report, send], "max_concurrent_tasks": 4}
+        with BlockingQueue(storage, **options) as queue, collect_events(queue) as before:
+            reports = queue.enqueue_all([report.bind(4), report.bind(3)], group="reports")
+            for number in range(4):
+                queue.enqueue(send.bind(number), group="outbox", in_order=True)
+            queue.schedule("sum", total.bind([1]), every=9)
+            advance(queue, clock, 10)
+            running = queue.counts()["running"]
+            crash(queue)
+        with BlockingQueue(storage, **options) as queue, collect_events(queue) as after:
+            results = [queue.result(one) for one in reports]
+            queue.wait_group("outbox")
+            records = queue.get_tasks()
+    assert running > 1, "the crash has to cut some functions off"
+    assert results == [6, 3]
+    return [*calls, *before, *after, *((one.id, one.status, one.attempts, one.updated_at) for one in records)]
+
+
+def digests(seed, runs):
+    """Return the different digests of some runs, which alternate between memory and SQLite."""
+    found = set()
+    for run in range(runs):
+        with tempfile.TemporaryDirectory() as folder:
+            storage = Path(folder, "tasks.db") if run % 2 else MemoryQueueStorage()
+            found.add(hashlib.sha256(repr(history(seed, storage)).encode()).hexdigest())
+    return found
+
+
+if __name__ == "__main__":
+    sys.stdout.write("".join(f"{digest}\n" for digest in sorted(digests(int(sys.argv[1]), int(sys.argv[2])))))
