@@ -87,7 +87,30 @@ def run_page(tmp_path, monkeypatch, request):
     return run
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if program(page)], ids=name_of)
+TESTING_GUIDE = ROOT / "docs" / "how-to" / "test-your-program.md"
+
+
+def test_the_testing_guide_passes_under_pytest(tmp_path):
+    (tmp_path / "test_shop.py").write_text(program(TESTING_GUIDE), "utf-8")
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-W",
+        "error",
+        "-o",
+        "asyncio_default_fixture_loop_scope=function",
+    ]
+
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stdout
+    assert " 32 passed" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "page", [page for page in PAGES if program(page) and page != TESTING_GUIDE], ids=name_of
+)
 def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
     for name, value in list(vars(run_page(page)).items()):
         if name.startswith("test_"):

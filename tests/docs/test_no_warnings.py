@@ -39,7 +39,7 @@ def test_every_example_is_checked():
 @twice_without_warnings()
 def test_the_programs_of_the_readme(tmp_path):
     source = "".join(block.code for block in blocks(ROOT / "README.md") if block.language == "python")
-    source += "import tempfile\nwith tempfile.TemporaryDirectory() as folder: test_counting(Path(folder))\n"
+    source += "test_a_failed_read_is_retried()\n"
     words = len(source.split())
     assert run_twice(tmp_path, source) == [f"New photo: https://example.com/cat.jpg\n{words} words\n"] * 2
 
