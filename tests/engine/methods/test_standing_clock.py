@@ -1,12 +1,14 @@
 """The warning about a wait under a fake clock that nobody moves (S12.6)."""
 
 import asyncio
+import datetime as dt
 
 import pytest
+from freezegun import freeze_time
 
-from durable_queue import RateLimit
+from durable_queue import DurableQueue, FakeQueueClock, RateLimit
 from durable_queue._engine.methods import standstill
-from durable_queue.testing import advance
+from durable_queue.testing import FAKE_START, advance, simulate
 from tests.engine.common import HOUR, SECOND, memory_only, pass_turns, run_all, tries
 from tests.engine.handlers import fail, succeed
 from tests.helpers.support import Other, Work
@@ -106,3 +108,80 @@ async def test_the_warning_waits_until_no_task_runs(make_queue, caplog, begin_wa
     await pass_turns(TURNS)
 
     assert (before, len(warnings(caplog))) == ([], 1)
+
+
+async def hang(task, context):
+    await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize(("timeout", "count"), [(60, 1), (None, 0)])
+@pytest.mark.parametrize("wait", ["wait", "drain"])
+async def test_a_running_task_is_named_if_it_has_a_timeout(queue, caplog, begin_wait, wait, timeout, count):
+    """S12.6."""
+    queue.register(Work, hang, timeout=timeout)
+    task_id = await queue.enqueue(Work())
+    await queue.start()
+
+    await begin_wait(queue.wait(task_id) if wait == "wait" else queue.drain())
+
+    assert [("its timeout" in one, "simulate" in one) for one in warnings(caplog)] == [(True, True)] * count
+    await queue.stop(grace=0)
+
+
+async def test_a_drain_with_a_horizon_names_the_task_that_it_waits_for(make_queue, caplog, begin_wait):
+    """S12.6."""
+    queue = make_queue(work=succeed)
+    await queue.enqueue(Work(), delay=3)
+    await queue.start()
+
+    await begin_wait(queue.drain(within=3, timeout=10))
+
+    [warning] = warnings(caplog)
+    assert "'work' waits for a later time" in warning
+    assert "simulate" in warning
+
+
+@pytest.mark.parametrize(("grace", "count"), [(5, 1), (None, 0)])
+async def test_a_stop_names_a_running_task_if_it_has_a_grace(make_queue, caplog, begin_wait, grace, count):
+    """S12.6."""
+    queue = make_queue(work=hang)
+    await queue.enqueue(Work())
+    await queue.start()
+    await pass_turns(TURNS)
+
+    await begin_wait(queue.stop(grace=grace))
+
+    assert ["its grace" in one for one in warnings(caplog)] == [True] * count
+    await queue.stop(grace=0)
+
+
+async def test_a_simulation_gets_no_warning(storage, caplog, begin_wait):
+    """S12.6."""
+    with simulate():
+        async with DurableQueue(storage, stop_grace=0) as queue:
+            queue.register(Work, hang, timeout=60)
+            await begin_wait(queue.wait(await queue.enqueue(Work())))
+
+    assert caplog.messages == []
+
+
+@freeze_time("2027-01-01", real_asyncio=True)
+@pytest.mark.parametrize(
+    ("start", "run_at", "count"),
+    [
+        (None, "2027-01-01T03:00Z", 1),
+        (None, "2026-12-31T00:00Z", 0),
+        (None, "2029-12-31T00:00Z", 0),
+        (None, "2030-01-02T00:00Z", 0),
+        (FAKE_START, "2027-01-01T03:00Z", 0),
+    ],
+)
+async def test_a_run_at_from_the_real_clock_is_named_if_the_fake_one_has_no_start(
+    storage, caplog, start, run_at, count
+):
+    """S12.7."""
+    async with DurableQueue(storage, clock=FakeQueueClock(start), start=False) as queue:
+        queue.register(Work)
+        await queue.enqueue(Work(), run_at=dt.datetime.fromisoformat(run_at))
+
+    assert ["start=datetime.now(UTC)" in one for one in caplog.messages] == [True] * count

@@ -28,6 +28,7 @@ MODULES = (
     "tree_calls",
     "key_limits",
     "in_order",
+    "simulation",
     "edges",
     "scale",
     "commands",

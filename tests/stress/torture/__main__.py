@@ -206,6 +206,11 @@ def exits_of_workers(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.stress.torture.worker", "--seed", str(stage.seed))
 
 
+def simulations(stage: Stage) -> bool:
+    """Play random stories in simulated time, in memory and on SQLite, and compare their histories."""
+    return stage.command(sys.executable, "-m", "tests.testing.simulation.walk", "--seed", str(stage.seed))
+
+
 STAGES: dict[str, Callable[[Stage], bool]] = {
     "writes": every_write,
     "recoveries": every_recovery,
@@ -222,6 +227,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "pool": pools_of_processes,
     "rotation": rotation_of_keys,
     "worker": exits_of_workers,
+    "simulate": simulations,
 }
 
 

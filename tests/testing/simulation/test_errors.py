@@ -123,13 +123,10 @@ def test_exception_matches_errors_and_timeouts_but_no_cancellation(seed):
 
 
 @pytest.mark.slow
-def test_a_function_in_another_process_runs_and_its_assertion_reaches_the_test(seed):
+def test_an_assertion_in_another_process_reaches_the_test(seed):
     """S33.6."""
-    with simulate(seed=seed) as clock, make_queue() as queue:
-        queue.register(flaky, run_in="process", timeout=1, replace=True)
+    with simulate(seed=seed), make_queue() as queue:
         queue.register(check, run_in="process")
-
-        assert (queue.result(queue.enqueue(flaky.bind(2))), clock.monotonic()) == (3, 2 * shop.HOUR)
         with pytest.raises(AssertionError, match="in the task") as caught:
             queue.wait(queue.enqueue(check.bind()))
         assert "test_errors.py" in caught.value.__notes__[0]

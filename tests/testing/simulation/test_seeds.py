@@ -2,10 +2,6 @@
 
 import asyncio
 import itertools
-import os
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
@@ -13,10 +9,9 @@ from durable_queue import DurableQueue, MemoryQueueStorage, TaskContext, task
 from durable_queue._engine.methods import standstill
 from durable_queue.testing import FlakyStorage, run_until_idle, simulate
 from tests.engine.common import pass_turns
-from tests.testing.simulation import workflow
+from tests.testing.simulation import walk, workflow
 from tests.testing.simulation.shop import add, make_queue
-
-ROOT = Path(__file__).parents[3]
+from tests.testing.simulation.workflow import order_of_calls
 
 
 @pytest.mark.slow
@@ -30,30 +25,14 @@ def test_a_seed_has_one_history_in_memory_and_on_sqlite_and_another_seed_has_ano
 @pytest.mark.slow
 def test_the_history_does_not_depend_on_the_hash_seed():
     """S33.5: three processes at once also keep the cores busy."""
-    command = [sys.executable, "-m", workflow.__name__, "3", "2"]
-    processes = [
-        subprocess.Popen(
-            command, cwd=ROOT, env=os.environ | {"PYTHONHASHSEED": hashes}, stdout=subprocess.PIPE
-        )
-        for hashes in "123"
-    ]
-
-    [printed] = {process.communicate()[0] for process in processes}
-    assert len(printed.split()) == 1
+    assert len(workflow.digests_of_processes(3, processes=3, runs=2)) == 1
 
 
-def order_of_calls(seed, *, is_declared):
-    calls = []
-
-    @task
-    def work(name: str) -> None:
-        calls.append(name)
-
-    with simulate(seed=seed), make_queue(work, max_concurrent_tasks=4) as queue:
-        first, _, _ = queue.enqueue_all(map(work.bind, ["write", "other", "another"]))
-        queue.enqueue(work.bind("read"), depends_on=[first] if is_declared else [])
-        queue.drain()
-    return [name for name in calls if name in ("write", "read")]
+@pytest.mark.slow
+@pytest.mark.parametrize("story", range(4))
+def test_a_random_story_has_one_history(story):
+    """S33.5."""
+    assert walk.first_difference(story) is None
 
 
 @pytest.mark.medium

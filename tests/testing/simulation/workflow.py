@@ -2,6 +2,8 @@
 
 import asyncio
 import hashlib
+import os
+import subprocess
 import sys
 import tempfile
 import time
@@ -62,12 +64,12 @@ def send(number: int) -> None:
         raise ConnectionError
 
 
-def history(seed, storage):
+def history(seed, new_storage):
     """Return the calls, the events and the records of one run, with all their ids and times."""
     calls.clear()
     with simulate(seed=seed, sleeps_in=[sys.modules[__name__]]) as clock:
         options = {"tasks": [fetch, convert, total, report, send], "max_concurrent_tasks": 4}
-        with BlockingQueue(storage, **options) as queue, collect_events(queue) as before:
+        with BlockingQueue(new_storage(), **options) as queue, collect_events(queue) as before:
             reports = queue.enqueue_all([report.bind(4), report.bind(3)], group="reports")
             for number in range(4):
                 queue.enqueue(send.bind(number), group="outbox", in_order=True)
@@ -75,7 +77,7 @@ def history(seed, storage):
             advance(queue, clock, 10)
             running = queue.counts()["running"]
             crash(queue)
-        with BlockingQueue(storage, **options) as queue, collect_events(queue) as after:
+        with BlockingQueue(new_storage(), **options) as queue, collect_events(queue) as after:
             results = [queue.result(one) for one in reports]
             queue.wait_group("outbox")
             records = queue.get_tasks()
@@ -84,14 +86,49 @@ def history(seed, storage):
     return [*calls, *before, *after, *((one.id, one.status, one.attempts, one.updated_at) for one in records)]
 
 
+def digest_of(entries):
+    return hashlib.sha256(repr(entries).encode()).hexdigest()
+
+
 def digests(seed, runs):
     """Return the different digests of some runs, which alternate between memory and SQLite."""
     found = set()
     for run in range(runs):
         with tempfile.TemporaryDirectory() as folder:
             storage = Path(folder, "tasks.db") if run % 2 else MemoryQueueStorage()
-            found.add(hashlib.sha256(repr(history(seed, storage)).encode()).hexdigest())
+            found.add(digest_of(history(seed, lambda storage=storage: storage)))
     return found
+
+
+def digests_of_processes(seed, *, processes, runs):
+    """Return the different digests of several processes that run at once, each with another hash seed."""
+    command = [sys.executable, "-m", __spec__.name, str(seed), str(runs)]
+    options = {"cwd": Path(__file__).parents[3], "stdout": subprocess.PIPE, "text": True}
+    started = [
+        subprocess.Popen(command, env=os.environ | {"PYTHONHASHSEED": str(number)}, **options)
+        for number in range(processes)
+    ]
+    printed = [process.communicate()[0] for process in started]
+    assert [process.returncode for process in started] == [0] * processes
+    return set("".join(printed).split())
+
+
+def order_of_calls(seed, *, is_declared):
+    """Return the order of two calls, of which the second needs the first."""
+    names = []
+
+    @task
+    def work(name: str) -> None:
+        names.append(name)
+
+    with (
+        simulate(seed=seed),
+        BlockingQueue(MemoryQueueStorage(), tasks=[work], max_concurrent_tasks=4) as queue,
+    ):
+        first, _, _ = queue.enqueue_all(map(work.bind, ["write", "other", "another"]))
+        queue.enqueue(work.bind("read"), depends_on=[first] if is_declared else [])
+        queue.drain()
+    return [name for name in names if name in ("write", "read")]
 
 
 if __name__ == "__main__":

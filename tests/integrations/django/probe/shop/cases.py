@@ -30,6 +30,7 @@ from durable_queue import (
     UnknownTaskTypeError,
 )
 from durable_queue.django import Backend, enqueue, get_queue, options, run_tasks
+from durable_queue.testing import enqueued, simulate
 
 
 def finished(task, *args, **kwargs):
@@ -374,3 +375,24 @@ class Dashboard(TestCase):
             response = self.client.post(f"/admin/queue/change?verb=cancel&id={result.id}", headers=headers)
             result.refresh()
             self.assertEqual((response.status_code, result.status), (code, status))
+
+
+class Simulated(TestCase):
+    def test_a_django_task_has_a_stand_in_and_is_listed(self):
+        fake = mock.Mock(return_value=7)
+        with simulate(seed=1, stand_ins={jobs.add_user: fake}):
+            result = finished(jobs.add_user, name="ada")
+            [item] = enqueued(get_queue(), type=jobs.add_user)
+        self.assertEqual((result.return_value, fake.call_args, names()), (7, mock.call(name="ada"), []))
+        self.assertEqual(item.record.payload, {"args": [], "kwargs": {"name": "ada"}})
+
+    def test_a_task_sees_the_rows_of_the_test_and_its_assertion_reaches_it(self):
+        with simulate(stand_ins={jobs.echo: lambda: self.assertEqual(names(), [])}):
+            finished(jobs.add_user, "ada")
+            with self.assertRaisesRegex(AssertionError, "ada"):
+                finished(jobs.echo)
+
+    def test_a_queue_from_before_the_block_is_refused(self):
+        get_queue()
+        with simulate(), self.assertRaisesRegex(QueueStateError, "made before"):
+            finished(jobs.echo)
