@@ -347,9 +347,9 @@ class _Timer:
         self._clock._timers.pop(self, None)  # noqa: SLF001  # a timer is a part of its clock
 
 
-def is_past_only_by_default(clock: QueueClock, when: datetime) -> bool:
+def is_past_only_by_default(clock: QueueClock, when: datetime | None) -> bool:
     """Whether a time is really still to come, and has passed only because a fake clock begins at `FAKE_START`."""
-    if not (isinstance(clock, FakeQueueClock) and clock._has_default_start):  # noqa: SLF001 - of this module
+    if when is None or not (isinstance(clock, FakeQueueClock) and clock._has_default_start):  # noqa: SLF001 - of this module
         return False
     # The last month is left out, because a test makes an overdue task with ``clock.now() - timedelta(days=1)``.
     return datetime.now(UTC) < when < min(FAKE_START - timedelta(days=31), clock.now())

@@ -20,7 +20,7 @@ from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.hooks import Enqueueing, Hooks
-from durable_queue._engine.notices import RUN_AT_IS_OF_REAL_TIME, cache_skips_effect, outputs_bypass_wrapper
+from durable_queue._engine.notices import cache_skips_effect, outputs_bypass_wrapper, time_is_of_real_clock
 from durable_queue._engine.registry.arguments import arguments_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
@@ -227,10 +227,10 @@ class Drafting:
                 raise
             which = _which_call(node.task, [one.task for one in self._nodes[:given]])
             raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
-        if options.get("run_at") is not None and is_past_only_by_default(
-            self._drafter.clock, options["run_at"]
-        ):
-            task_type.notices.warn(RUN_AT_IS_OF_REAL_TIME)
+        if options and self._drafter.clock.is_simulated:
+            for option in "run_at", "expires_at":
+                if is_past_only_by_default(self._drafter.clock, options.get(option)):
+                    task_type.notices.warn(time_is_of_real_clock(option))
         if record.in_order:
             _check_in_order(node, task_type, takes_outputs=bool(outputs))
         return Draft(

@@ -116,7 +116,11 @@ class Engine(Parts):
                 raise TypeError(
                     "run_in is for plain functions; a coroutine function runs in the queue's event loop"
                 )
-            runner.check(self._host, task_type)
+            if self.pacer is not None and runner.watches_hand_offs:
+                # Nobody can tell when a call on a cluster works, so a simulation runs it in a thread.
+                runner = None
+            else:
+                runner.check(self._host, task_type)
         self.limiter.add_type(task_type)
         self.runners.assign(task_type.name, runner, self._host)
         self.services.cache.note_type(task_type)

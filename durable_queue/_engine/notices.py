@@ -318,11 +318,21 @@ GRACE_CANNOT_PASS = Notice(
     "durable_queue.testing.simulate, whose clock moves while the function sleeps",
 )
 
-RUN_AT_IS_OF_REAL_TIME = Notice(
-    "start of the fake clock",
-    "a task of {} is due at once, because its run_at is before the year 2030, in which the fake clock begins. If the "
-    "time comes from datetime.now, make the clock with start=datetime.now(UTC)",
+OUTLASTS_SIMULATED_TIMEOUT = Notice(
+    "fake clock",
+    "a task of {} has worked for longer than its timeout in real time, and does not time out, because the simulated "
+    "clock stands still while a function works. If it sleeps, list its module in sleeps_in, or use clock.sleep_async",
 )
+
+
+def time_is_of_real_clock(option: str) -> Notice:
+    """For a time that has passed only because a fake clock begins in 2030."""
+    return Notice(
+        "start of the fake clock",
+        f"a task of {{}} has a time in {option}= that has passed, because the fake clock begins in the year 2030. If "
+        "that time comes from datetime.now, give the clock or simulate start=datetime.now(UTC)",
+    )
+
 
 ZONE_IS_LOST = Notice(
     "time zone",

@@ -15,6 +15,7 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 from durable_queue.clock import FakeQueueClock, QueueClock, SystemQueueClock
 from durable_queue.errors import QueueStateError
 from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.tasks import StoredTask
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -38,7 +39,7 @@ class Pacer(Protocol):
     def raise_error(self) -> None:
         """Raise the first error that the test has yet to get, if there is one."""
 
-    def begin_attempt(self, *, goes_to_cluster: bool) -> Awaitable[None]:
+    def begin_attempt(self, task: StoredTask, /) -> Awaitable[None]:
         """Return when the calling attempt may go on. It calls this before its first read."""
 
     def step(self) -> AbstractAsyncContextManager[None]:

@@ -16,6 +16,7 @@ from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import TaskCancelledError, TaskTimeoutError
 from durable_queue.outcomes import Completed, Failed, Parked
 from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.testing._stand_ins import SimulationError, StandIns
 
 ErrorClasses: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
 
@@ -34,13 +35,14 @@ class Block:
         clock: FakeQueueClock,
         *,
         seed: int | None,
+        stand_ins: StandIns,
         raise_errors: ErrorClasses,
         max_jumps: int,
         patience: float | None,
         call_at_end: Callable[[Callable[[], None]], object],
     ) -> None:
         self.clock, self.max_jumps, self.patience, self.call_at_end = clock, max_jumps, patience, call_at_end
-        self._raise_errors = raise_errors
+        self._raise_errors, self.stand_in_for = raise_errors, stand_ins.for_type
         # A source for each use, so that one more task does not change the jitter of the others.
         self.order, self._ids, self._jitter = (
             None if seed is None else Random(f"{use} {seed}")  # noqa: S311 - nothing secret depends on it
@@ -65,10 +67,14 @@ class Block:
     def note_error(self, attempt: Attempt, raised: BaseException) -> bool:
         """Keep the error that has ended an attempt if the test is to get it, and return whether it is."""
         error, outcome = original_of(raised), attempt.outcome
-        if isinstance(outcome, Failed) and attempt.has_timed_out and not self._is_for_test(error):
+        if isinstance(outcome, Failed) and attempt.has_timed_out and not self._is_raised_in_test(error):
             error = TaskTimeoutError(outcome.failure.error).with_traceback(error.__traceback__)
         # These two outcomes come from errors that are only signals to the queue.
-        if isinstance(outcome, Completed | Parked) or not self._is_for_test(error) or error in self.errors:
+        if (
+            isinstance(outcome, Completed | Parked)
+            or not self._is_raised_in_test(error)
+            or error in self.errors
+        ):
             return False
         if isinstance(raised, RaisedElsewhere):
             add_note(error, raised.trace)
@@ -79,9 +85,11 @@ class Block:
         self.errors.append(error)
         return True
 
-    def _is_for_test(self, error: BaseException) -> bool:
+    def _is_raised_in_test(self, error: BaseException) -> bool:
         if isinstance(error, BaseExceptionGroup):
-            return any(map(self._is_for_test, error.exceptions))
+            return any(map(self._is_raised_in_test, error.exceptions))
+        if isinstance(error, SimulationError):
+            return True
         if not self._raise_errors or isinstance(error, asyncio.CancelledError | TaskCancelledError):
             return False
         # `pytest.fail` raises what is no Exception.

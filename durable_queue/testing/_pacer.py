@@ -16,7 +16,7 @@ and move 2 does not wait for quiet.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+import math
 from collections.abc import Awaitable, Collection, Coroutine
 from contextlib import AbstractAsyncContextManager, suppress
 from datetime import timedelta
@@ -24,12 +24,14 @@ from typing import Any, Literal, TypeVar
 
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
 from durable_queue._engine.attempts.local import calling_task
+from durable_queue._engine.notices import OUTLASTS_SIMULATED_TIMEOUT
 from durable_queue.capabilities import Capability
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.health import RunState
 from durable_queue.queue import DurableQueue, engine_of
-from durable_queue.tasks import ACTIVE_STATUSES
+from durable_queue.tasks import StoredTask
 from durable_queue.testing._block import Block
+from durable_queue.testing._endless import NO_TIMER, Endless, Runaway, out_of_jumps, out_of_patience
 from durable_queue.testing._quiet import Quiet
 from durable_queue.testing._reminder import Reminder
 from durable_queue.testing._threads import SingleUseThreads
@@ -37,7 +39,8 @@ from durable_queue.testing._turns import Turns
 
 T = TypeVar("T")
 
-MOST_EXPLAINED = 3
+LEAST_OVERRUN = 0.2
+"""The real seconds that a function may work without a warning, however short its timeout is."""
 
 
 class _Wait:
@@ -51,9 +54,7 @@ class _Wait:
 
     def __init__(self, work: Coroutine[Any, Any, Any], kind: Literal["tasks", "advance", "stop"]) -> None:
         self.work, self.kind, self.jumps = asyncio.Task(work, name="durable_queue wait"), kind, 0
-        self.is_over: asyncio.Future[tuple[str, list[str]] | None] = (
-            asyncio.get_running_loop().create_future()
-        )
+        self.is_over: asyncio.Future[Endless | None] = asyncio.get_running_loop().create_future()
 
 
 class QueuePacer:
@@ -65,9 +66,11 @@ class QueuePacer:
         self._waits: list[_Wait] = []
         self._driving: asyncio.Task[None] | None = None
         self._polled_at: tuple[int, float] | None = None
-        self._failures_since_jump: Counter[str] = Counter()
-        self._erring: Attempt | None = None
-        self._has_crashed = self._has_given_up = self._is_stalled = False
+        self._runaway = Runaway(block.max_jumps)
+        self._last_to_raise: Attempt | None = None
+        self._has_crashed = False
+        # The close after an endless wait must neither raise again, nor wait as long again for a function that blocks.
+        self._has_given_up = self._is_stalled = False
 
     def attach(self, queue: DurableQueue) -> None:
         self._queue, self._engine = queue, engine_of(queue)
@@ -80,21 +83,18 @@ class QueuePacer:
         self._block.call_at_end(self._end_sleeps)
 
     def holds_worker(self) -> bool:
+        self._remind_if_unwatched()
+        return self._is_held
+
+    def _remind_if_unwatched(self) -> None:
         if self._is_held and not self._waits and self._block.patience is not None:
             self._reminder.arm()
-        return self._is_held
 
     # What attempts call
 
-    async def begin_attempt(self, *, goes_to_cluster: bool) -> None:
-        if goes_to_cluster:
-            error = QueueStateError(
-                "simulate cannot tell when a call on a cluster works; give the function a stand-in, or register it "
-                'with run_in="thread" in this test'
-            )
-            self._block.errors.append(error)
-            raise error
-        await self._turns.begin_attempt()
+    def begin_attempt(self, task: StoredTask) -> Awaitable[None]:
+        self._runaway.note_attempt(task, self._engine.writer.sequences.last)
+        return self._turns.begin_attempt()
 
     def step(self) -> AbstractAsyncContextManager[None]:
         return self._turns.step()
@@ -104,13 +104,13 @@ class QueuePacer:
 
     def note_error(self, attempt: Attempt, error: BaseException) -> None:
         if self._block.note_error(attempt, error):
-            self._erring = attempt
-        self._failures_since_jump[attempt.task.id] += 1
+            self._last_to_raise = attempt
+        self._runaway.note_failure(attempt.task)
 
     # What waits call
 
     def drive(self, wait: Coroutine[Any, Any, T], ids: Collection[str] = ()) -> Awaitable[T]:
-        # A task may only ask for others that have ended.
+        # The queue refuses a task's wait for an unfinished task, so no time has to pass for any wait of a task.
         return wait if calling_task(self._engine.progress) else self._wait(wait, "tasks", ids)
 
     def drive_stop(self, stop: Coroutine[Any, Any, T]) -> Awaitable[T]:
@@ -152,11 +152,14 @@ class QueuePacer:
             if not self._waits and self._driving is not None:
                 self._driving.cancel()
                 self._driving, self._is_held = None, self._takes_turns
-                self.holds_worker()
+                self._remind_if_unwatched()
+                self._runaway.reset()
         if kind != "stop":
             self.raise_error()
         if endless is not None:
-            raise await self._explained(endless[0], endless[1] or ids)
+            raise await endless.error(self._queue, ids)
+        if kind == "tasks":
+            self._has_given_up = False
         result: T = wait.work.result()
         return result
 
@@ -172,48 +175,66 @@ class QueuePacer:
     async def _drive(self) -> None:
         self._quiet.renew_patience()
         while True:
-            # The test has waited for this function before, and now only wants to close the queue.
-            is_hopeless = self._is_stalled and all(wait.kind == "stop" for wait in self._waits)
-            patience = self._block.patience
-            if is_hopeless and patience is not None:
-                patience = min(patience, CLEANUP_GRACE.total_seconds())
-            if await self._quiet.wait(patience, meanwhile=None if self._takes_turns else self._release):
-                self._is_stalled = False
-                await self._move()
-            else:
-                if is_hopeless:
-                    # A stop gives its interrupted handlers a last second, which has to pass on the clock.
-                    self._clock.advance(CLEANUP_GRACE)
-                await self._give_up_on_stall()
+            try:
+                await self._move_when_quiet()
+            except asyncio.CancelledError:
+                raise
+            except BaseException as error:  # noqa: BLE001 - a timer may be the test's, and may call `pytest.fail`
+                for wait in self._open_waits():
+                    wait.is_over.set_exception(error)
+
+    async def _move_when_quiet(self) -> None:
+        patience = self._block.patience or math.inf
+        is_only_closing = self._is_stalled and all(wait.kind == "stop" for wait in self._waits)
+        limit = min(patience, CLEANUP_GRACE.total_seconds()) if is_only_closing else patience
+        self._is_stalled = not await self._quiet.wait(limit, meanwhile=self._look_while_busy)
+        if not self._is_stalled:
+            await self._move()
+            return
+        if is_only_closing:
+            # A stop gives its interrupted handlers a last second, which has to pass on the clock.
+            self._clock.advance(CLEANUP_GRACE)
+        self._quiet.renew_patience()
+        self._let_worker_write()
+        await self._give_up(
+            self._open_waits(), out_of_patience(patience, [one.id for one in self._quiet.working()])
+        )
+
+    def _look_while_busy(self) -> None:
+        if not self._takes_turns:
+            self._release()
+        if self._quiet.waited < LEAST_OVERRUN:
+            return
+        for task in self._quiet.working():
+            task_type = self._engine.registry.types.get(task.type)
+            # The start of a process does not count for a timeout.
+            if task_type is None or task.type in self._engine.runners.by_type:
+                continue
+            if task_type.timeout and self._quiet.waited > task_type.timeout.total_seconds():
+                task_type.notices.warn(OUTLASTS_SIMULATED_TIMEOUT)
 
     def _open_waits(self) -> list[_Wait]:
         return [wait for wait in self._waits if not wait.is_over.done()]
 
     async def _move(self) -> None:
-        may_have_news = (
-            Capability.SHARED in self._engine.storage.capabilities and self._polled_at != self._moment
-        )
-        if self._is_held or may_have_news:
+        is_shared = Capability.SHARED in self._engine.storage.capabilities
+        if self._is_held or (is_shared and self._polled_at != self._moment):
             self._let_worker_write()
-        elif self._release():
-            pass
-        elif self._turns.has_ready:
+            return
+        if self._release():
+            return
+        waits, max_jumps = self._open_waits(), self._block.max_jumps
+        if self._turns.has_ready:
             self._is_held = True
             self._turns.give_turn()
-        elif arrived := next((wait for wait in self._open_waits() if wait.work.done()), None):
+        elif arrived := next((wait for wait in waits if wait.work.done()), None):
             arrived.is_over.set_result(None)
         elif self._has_crashed:
-            for wait in self._open_waits():
-                wait.is_over.set_exception(QueueClosedError("the queue has crashed during the wait"))
-        elif spent := [
-            one for one in self._open_waits() if one.kind != "advance" and one.jumps >= self._block.max_jumps
-        ]:
-            await self._give_up(
-                spent,
-                f"the wait has not ended after {self._block.max_jumps:,} jumps of the clock (max_jumps)",
-            )
+            raise QueueClosedError("the queue has crashed during the wait")
+        elif spent := [wait for wait in waits if wait.kind != "advance" and wait.jumps >= max_jumps]:
+            await self._give_up(spent, out_of_jumps(max_jumps))
         elif not self._jump():
-            await self._give_up(self._open_waits(), "the wait cannot end, however far the clock is advanced")
+            await self._give_up(waits, NO_TIMER)
 
     @property
     def _moment(self) -> tuple[int, float]:
@@ -230,24 +251,19 @@ class QueuePacer:
 
     def _release(self) -> bool:
         """Let one wait go on that has ended, or that has to raise an error; return whether there was one."""
-        # The test may look at the outcome as soon as it has the error.
-        is_stored = self._erring not in self._engine.slots.attempts.values()
-        endless = [
-            task_id for task_id, count in self._failures_since_jump.items() if count > self._block.max_jumps
-        ]
-        for wait in self._open_waits():
-            may_raise = wait.kind != "stop"
-            if (wait.work.done() and wait.kind != "advance") or (
-                may_raise and self._block.errors and is_stored
-            ):
+        waits = self._open_waits()
+        # The test may look at the outcome as soon as it has the error. A wait that is just returning takes the error.
+        has_error = (
+            self._block.errors
+            and self._last_to_raise not in self._engine.slots.attempts.values()
+            and len(waits) == len(self._waits)
+        )
+        for wait in waits:
+            if (wait.work.done() and wait.kind != "advance") or (has_error and wait.kind != "stop"):
                 wait.is_over.set_result(None)
                 return True
-            if may_raise and endless:
-                self._failures_since_jump.clear()
-                why = (
-                    f"a task has failed more than {self._block.max_jumps:,} times without a pause (max_jumps)"
-                )
-                wait.is_over.set_result((why, endless))
+            if self._runaway.found is not None and wait.kind != "stop":
+                wait.is_over.set_result(self._runaway.found)
                 return True
         return False
 
@@ -262,59 +278,27 @@ class QueuePacer:
             return False
         for wait in self._waits:
             wait.jumps += 1
-        self._failures_since_jump.clear()
+        self._runaway.reset()
         self._is_held = self._takes_turns
-        try:
-            self._clock.advance(when - self._clock.now())
-        except Exception as error:  # noqa: BLE001 - the callback of a timer may be the test's
-            self._block.errors.append(error)
+        self._clock.advance(when - self._clock.now())
         return True
 
-    # Endless waits
-
-    async def _give_up_on_stall(self) -> None:
-        working = self._quiet.working()
-        cause = (
-            "a function works, and the clock moves only while all of them sleep on it. If the function is in "
-            "time.sleep or asyncio.sleep, list its module in sleeps_in, or call clock.sleep or clock.sleep_async. "
-            "Otherwise raise the patience"
-            if working
-            else "the storage or the probe of a gate does not answer, or a function sleeps for no time in a loop"
-        )
-        why = f"nothing has happened for {self._block.patience:g} real seconds (patience); {cause}"
-        self._is_stalled = True
-        self._quiet.renew_patience()
-        self._let_worker_write()
-        await self._give_up(self._open_waits(), why, working)
-
-    async def _give_up(self, waits: list[_Wait], why: str, ids: Collection[str] = ()) -> None:
+    async def _give_up(self, waits: list[_Wait], endless: Endless) -> None:
         """End some waits with an error. A stop goes on as if its grace were over."""
         is_first, self._has_given_up = not self._has_given_up, True
         for wait in waits:
             if wait.kind != "stop":
-                wait.is_over.set_result((why, list(ids)))
+                wait.is_over.set_result(endless)
             elif wait.work.done():
                 wait.is_over.set_result(None)
             else:
                 if is_first:
-                    running = ids or list(self._engine.slots.attempts)
+                    of_stop = Endless(f"a stop has interrupted its tasks: {endless.why}", endless.ids)
                     self._block.errors.append(
-                        await self._explained(f"a stop has interrupted its tasks: {why}", running)
+                        await of_stop.error(self._queue, list(self._engine.slots.attempts))
                     )
                 wait.jumps = 0
                 self._engine.lifecycle.end_grace()
-
-    async def _explained(self, why: str, ids: Collection[str]) -> QueueStateError:
-        """Return the error for an endless wait, with the explanations of these tasks or else of some active ones."""
-        lines, queue = [f"{why}. This is {self._clock!r}."], self._queue
-        # A storage that fails or stalls must not keep the error back.
-        with suppress(Exception):
-            async with asyncio.timeout(CLEANUP_GRACE.total_seconds()):
-                stored = await self._engine.storage.get_many(list(ids)) if ids else {}
-                tasks = [stored[one] for one in ids if one in stored and not stored[one].status.is_terminal]
-                tasks = tasks or await queue.get_tasks(status=ACTIVE_STATUSES, limit=MOST_EXPLAINED)
-                lines += [str(await queue.explain(task.id)) for task in tasks[:MOST_EXPLAINED]]
-        return QueueStateError("\n".join(lines))
 
     # A crash, and the end of the block
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.simulation import WatchedStorage
 from durable_queue.storage import CallsUnderWay
+from durable_queue.tasks import StoredTask
 from durable_queue.testing._turns import Turns
 
 QUIET_TURNS = 8
@@ -19,28 +20,30 @@ LOOK_EVERY = 0.02
 
 
 class Quiet:
-    """Waits for one queue to become quiet, and counts the real time in which it neither writes nor its clock moves."""
+    """Waits for one queue to become quiet.
+
+    Attributes:
+        waited: the real seconds of waiting since the last write of the queue or move of its clock.
+    """
 
     def __init__(self, engine: Engine, turns: Turns) -> None:
         assert isinstance(engine.storage, WatchedStorage)
         self._engine, self._storage, self._turns = engine, engine.storage, turns
         self._storage.on_end = engine.notifier.check_conditions
-        self._waited, self._progress = 0.0, (0, 0.0)
+        self.waited, self._progress = 0.0, (0, 0.0)
 
     def renew_patience(self) -> None:
         """Count the real time from now."""
-        self._waited = 0.0
+        self.waited = 0.0
 
-    def working(self) -> list[str]:
-        """Return the ids of the tasks whose attempts are not idle."""
-        return [one.task.id for one in self._engine.slots.running if not self._turns.is_idle(one.main_task)]
+    def working(self) -> list[StoredTask]:
+        """Return the tasks whose attempts are not idle."""
+        return [one.task for one in self._engine.slots.running if not self._turns.is_idle(one.main_task)]
 
-    async def wait(self, patience: float | None, meanwhile: Callable[[], object] | None) -> bool:
+    async def wait(self, patience: float, meanwhile: Callable[[], object]) -> bool:
         """Return True once the queue is quiet, and False if nothing has happened for `patience` real seconds.
 
-        Args:
-            patience: None for no limit.
-            meanwhile: called now and then while the queue works.
+        `meanwhile` is called now and then while the queue works.
         """
         loop = asyncio.get_running_loop()
         while True:
@@ -50,11 +53,11 @@ class Quiet:
                     async with asyncio.timeout(LOOK_EVERY):
                         await self._engine.notifier.until(self._is_quiet)
             is_quiet = self._is_quiet() and await self._stays_quiet()
-            if meanwhile is not None and not is_quiet:
+            if not is_quiet:
                 meanwhile()
             # Capped, so that neither a suspended process nor a jump of freezegun uses up the patience.
             self._count(min(loop.time() - began, 5 * LOOK_EVERY))
-            if patience is not None and self._waited > patience:
+            if self.waited > patience:
                 return False
             if is_quiet:
                 return True
@@ -69,7 +72,7 @@ class Quiet:
 
     def _count(self, seconds: float) -> None:
         progress = self._engine.notifier.writes, self._engine.clock.monotonic()
-        self._waited = self._waited + seconds if progress == self._progress else 0.0
+        self.waited = self.waited + seconds if progress == self._progress else 0.0
         self._progress = progress
 
     @property

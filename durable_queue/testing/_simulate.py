@@ -12,16 +12,16 @@ from datetime import datetime, timedelta
 from types import ModuleType
 from typing import Any
 
-from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import ClockOfSimulation, open_simulations
 from durable_queue._util.checks import check_count, check_kind
+from durable_queue._util.loops import is_in
 from durable_queue._util.times import utc_time
 from durable_queue.clock import Duration, check_span
 from durable_queue.errors import QueueStateError
 from durable_queue.testing import _sleeps
 from durable_queue.testing._block import Block, ErrorClasses, add_note
 from durable_queue.testing._pacer import QueuePacer
-from durable_queue.testing._stand_ins import StandIns
+from durable_queue.testing._stand_ins import SimulationError, StandIns
 from durable_queue.testing._turns import current_strand
 
 
@@ -40,8 +40,14 @@ class SimulatedClock(ClockOfSimulation):
         """Sleep in a task function or a stand-in until the clock has moved that far. Elsewhere, sleep in real time.
 
         Raises:
-            QueueStateError: the sleep would be real, and longer than the block's `patience`.
+            QueueStateError: the sleep would be real, and longer than the block's `patience`. Or it would block the
+                queue's event loop.
         """
+        if (strand := current_strand.get()) is not None and is_in(strand.loop):
+            raise SimulationError(
+                "clock.sleep would block the event loop; an async function, and the stand-in for one, has to be "
+                "async and await clock.sleep_async"
+            )
         _sleeps.sleep(self._checked(seconds))
 
     async def sleep_async(self, seconds: Duration, result: Any = None) -> Any:
@@ -69,15 +75,10 @@ class SimulatedClock(ClockOfSimulation):
 
 
 class _Simulation(Block):
-    """A block as the engine sees it."""
-
-    stand_ins: StandIns
+    """A block as the engine sees it. The pacers use `Block`, which therefore cannot import them."""
 
     def new_pacer(self) -> QueuePacer:
         return QueuePacer(self)
-
-    def stand_in_for(self, task_type: TaskType) -> Callable[..., Any] | None:
-        return self.stand_ins.for_type(task_type)
 
 
 @contextmanager
@@ -108,8 +109,8 @@ def simulate(
             timeout and limits. It runs in this process, bypasses the cache, and also takes the function's direct calls.
         raise_errors: the errors of tasks that are raised in the test, from a wait or at the end of the block. What
             ``pytest.fail`` raises counts too. The task is stored as it would be anyway. ``()`` turns this off.
-        max_jumps: how often the clock may jump in one wait other than `advance`, and how often a task may fail without
-            a pause.
+        max_jumps: how often the clock may jump in one wait other than `advance`. It also limits the failures of a task,
+            and a chain of tasks that make tasks, while no time passes.
         patience: for how long nothing may happen in a wait, in real time. Pass None to use a debugger.
 
     Yields:
@@ -122,18 +123,18 @@ def simulate(
     if not all(isinstance(one, type) and issubclass(one, BaseException) for one in classes):
         raise TypeError("raise_errors must be an exception class or a tuple of them; () raises none")
     seconds = None if patience is None else check_span(patience, "patience").total_seconds()
-    clock = SimulatedClock(start, seed, seconds)
+    clock, replacements = SimulatedClock(start, seed, seconds), StandIns(stand_ins)
     with ExitStack() as undo:
         block = clock._simulation = _Simulation(  # noqa: SLF001 - of this module
             clock,
             seed=seed,
+            stand_ins=replacements,
             raise_errors=classes,
             max_jumps=max_jumps,
             patience=seconds,
             call_at_end=undo.callback,
         )
-        block.stand_ins = StandIns(stand_ins)
-        undo.enter_context(block.stand_ins.in_direct_calls())
+        undo.enter_context(replacements.in_direct_calls())
         undo.enter_context(_sleeps.sleeps_replaced_in(sleeps_in))
         open_simulations.append(block)
         undo.callback(open_simulations.remove, block)

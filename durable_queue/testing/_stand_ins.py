@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -11,18 +12,67 @@ from types import MethodType
 from typing import Any
 from unittest.mock import NonCallableMock
 
+from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.registry.django_tasks import django_path_of
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import check_kind, is_coroutine_function
 from durable_queue.calls import declaration_of
+from durable_queue.errors import QueueStateError
 from durable_queue.functions import cell_of
 from durable_queue.serialization._codec import ClassCodec
 
-_being_called: ContextVar[tuple[object, ...]] = ContextVar("durable_queue_stand_ins", default=())
-"""The stand-ins that the caller is in. One may call the real function, as ``Mock(wraps=charge)`` does."""
+_inside: ContextVar[tuple[_StandIn, ...]] = ContextVar("durable_queue_stand_ins", default=())
+"""The stand-ins that the caller is in. Each may call its real function, as ``Mock(wraps=charge)`` does."""
 
 _installed: list[StandIns] = []
-"""Those of the open blocks. The cache would follow a stand-in in a closure, and take a mock's calls for an edit."""
+"""The stand-ins of the open blocks, for `_redirect`. If that function held them itself, the cache would put a mock's
+list of calls into the digest of each cached caller."""
+
+
+class SimulationError(QueueStateError):
+    """A mistake in a test that shows inside a task. It is raised in the test, so that no retry hides it."""
+
+
+class _StandIn:
+    """What the test has given for one function."""
+
+    def __init__(self, name: str, function: Callable[..., Any]) -> None:
+        self._name, self._function = name, function
+
+    def call(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call it in place of a plain function. The result is a coroutine if the stand-in's is awaitable."""
+        try:
+            if inspect.isfunction(self._function):
+                inspect.signature(self._function, follow_wrapped=False).bind(*args, **kwargs)
+        except TypeError as error:
+            why = f"the stand-in for {self._name} does not take the arguments as they were bound: {error}"
+            raise SimulationError(why) from None
+        with self._entered():
+            value = self._function(*args, **kwargs)
+        return self._resolve(value) if inspect.isawaitable(value) else _as_result(value)
+
+    async def call_async(self, /, *args: Any, **kwargs: Any) -> Any:
+        """Call it in place of a coroutine function."""
+        return await self._resolve(self.call(*args, **kwargs))
+
+    async def _resolve(self, value: Any) -> Any:
+        with self._entered():
+            while inspect.isawaitable(value):
+                value = await value
+        return _as_result(value)
+
+    @contextmanager
+    def _entered(self) -> Iterator[None]:
+        token = _inside.set((*_inside.get(), self))
+        try:
+            yield
+        finally:
+            _inside.reset(token)
+
+
+def _as_result(value: Any) -> Any:
+    # A mock without a `return_value` returns another mock, which could not be stored.
+    return None if isinstance(value, NonCallableMock) else value
 
 
 class StandIns:
@@ -31,7 +81,7 @@ class StandIns:
     def __init__(self, given: Mapping[Any, Callable[..., Any]] | None) -> None:
         check_kind(given, Mapping, "stand_ins", "a dict of stand-ins by task function")
         self._keys = list(given or ())
-        self._by_source: dict[object, Callable[..., Any]] = {}
+        self._by_source: dict[object, _StandIn] = {}
         for key, stand_in in (given or {}).items():
             name = getattr(key, "__qualname__", repr(key))
             if not (declaration_of(key) or django_path_of(key) or isinstance(key, type)):
@@ -41,22 +91,21 @@ class StandIns:
                 )
             if not callable(stand_in):
                 raise TypeError(f"the stand-in for {name} must be a function, such as `lambda *args: result`")
-            self._by_source[django_path_of(key) or _undecorated(key)] = stand_in
+            self._by_source[django_path_of(key) or _undecorated(key)] = _StandIn(name, stand_in)
 
     def for_type(self, task_type: TaskType) -> Callable[..., Any] | None:
         """Return what a queue calls in place of the handler of a type, or None."""
-        call = _call if task_type.is_plain else _await
         if (of_django := self._by_source.get(task_type.name)) is not None:
-            # The backend stores the arguments of a Django task in these two.
-            return lambda args, kwargs: call(of_django, *args, **kwargs)
+            # The backend runs a Django task through a plain function with these two parameters.
+            return lambda args, kwargs: of_django.call(*args, **kwargs)
         codec = task_type.codec
-        stand_in = self._find(
+        stand_in = self.find(
             codec.task_class if isinstance(codec, ClassCodec) else _undecorated(task_type.handler)
         )
-        return None if stand_in is None else partial(call, stand_in)
+        return None if stand_in is None else stand_in.call if task_type.is_plain else stand_in.call_async
 
-    def _find(self, source: Any) -> Callable[..., Any] | None:
-        """Return the stand-in of a class or a function. That of ``Shop.charge`` serves every instance."""
+    def find(self, source: Any) -> _StandIn | None:
+        """Return the stand-in of a class or an undecorated function. That of ``Shop.charge`` serves every instance."""
         return self._by_source.get(source, self._by_source.get(getattr(source, "__func__", None)))
 
     @contextmanager
@@ -75,21 +124,22 @@ class StandIns:
                 cell.cell_contents = partial(_redirect, decorated.bind.function, is_method)
             yield
 
-    def for_direct_call(
-        self, function: Callable[..., Any], instance: tuple[object, ...]
-    ) -> Callable[..., Any] | None:
-        """Return the stand-in for a call of a function; `instance` has the first argument if that is a method."""
-        source = _undecorated(function)
-        return self._find(MethodType(source, *instance) if instance else source)
-
 
 def _redirect(function: Callable[..., Any], is_method: bool, /, *args: Any, **kwargs: Any) -> Any:
-    instance = args[:1] if is_method else ()
+    """Take a direct call of a task function."""
+    source, instance = _undecorated(function), args[:1] if is_method else ()
     for stand_ins in reversed(_installed):
-        stand_in = stand_ins.for_direct_call(function, instance)
-        if stand_in is not None and not any(stand_in is one for one in _being_called.get()):
-            call = _await if is_coroutine_function(function) else _call
-            return call(stand_in, *args[len(instance) :], **kwargs)
+        stand_in = stand_ins.find(MethodType(source, *instance) if instance else source)
+        if stand_in is None or stand_in in _inside.get():
+            continue
+        if is_coroutine_function(function):
+            return stand_in.call_async(*args[len(instance) :], **kwargs)
+        value = stand_in.call(*args[len(instance) :], **kwargs)
+        if inspect.iscoroutine(value):
+            # The caller of a plain function awaits nothing.
+            backend = calling_backend()
+            return asyncio.run(value) if backend is None else backend.call(value)
+        return value
     return function(*args, **kwargs)
 
 
@@ -98,38 +148,3 @@ def _undecorated(function: Any) -> Any:
     while (declaration := declaration_of(function)) is not None:
         function = declaration.function
     return function
-
-
-@contextmanager
-def _inside(stand_in: object) -> Iterator[None]:
-    token = _being_called.set((*_being_called.get(), stand_in))
-    try:
-        yield
-    finally:
-        _being_called.reset(token)
-
-
-def _call(stand_in: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Call the stand-in of a plain function. The queue awaits what this returns, if that is possible."""
-    with _inside(stand_in):
-        value = stand_in(*args, **kwargs)
-    return _resolve(stand_in, value) if inspect.isawaitable(value) else _as_result(value)
-
-
-async def _await(stand_in: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    """Call the stand-in of a coroutine function."""
-    with _inside(stand_in):
-        value = stand_in(*args, **kwargs)
-    return await _resolve(stand_in, value)
-
-
-async def _resolve(stand_in: object, value: Any) -> Any:
-    with _inside(stand_in):
-        while inspect.isawaitable(value):
-            value = await value
-    return _as_result(value)
-
-
-def _as_result(value: Any) -> Any:
-    # A mock without a `return_value` returns another mock, which could not be stored.
-    return None if isinstance(value, NonCallableMock) else value

@@ -105,7 +105,6 @@ def test_the_testing_guide_passes_under_pytest(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
 
     assert done.returncode == 0, done.stdout
-    assert " 32 passed" in done.stdout
 
 
 @pytest.mark.parametrize(

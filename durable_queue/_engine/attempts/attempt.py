@@ -352,9 +352,7 @@ class Attempt:
         if self._type is not None and (stand_in := stand_in_for(self._type, self._services.clock)):
             self._stand_in, self._runner = stand_in, None
         if (pacer := self._services.pacer) is not None:
-            await pacer.begin_attempt(
-                goes_to_cluster=self._runner is not None and self._runner.watches_hand_offs
-            )
+            await pacer.begin_attempt(self.task)
 
     async def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
         # The paths that a parent passes on to its children are not its result.

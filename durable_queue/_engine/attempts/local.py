@@ -21,14 +21,14 @@ from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.notices import Notice
+from durable_queue._engine.notices import Notice, time_is_of_real_clock
 from durable_queue._engine.simulation import Pacer, resting
 from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop
 from durable_queue._util.templates import Results
-from durable_queue.clock import QueueClock, check_instant, later
+from durable_queue.clock import QueueClock, check_instant, is_past_only_by_default, later
 from durable_queue.errors import (
     EffectDoneError,
     HandOffError,
@@ -247,7 +247,7 @@ class LocalBackend(Backend):
             reference = default_reference(task, self.services.drafter.random_bytes)
         else:
             reference = check_name(reference, "reference")
-        deadline = None if deadline is None else check_instant(deadline, "deadline")
+        deadline = None if deadline is None else self._checked_time(deadline, "deadline")
         self.requested = HandedOff(reference=reference, deadline=deadline)
         return reference
 
@@ -262,8 +262,14 @@ class LocalBackend(Backend):
         if delay is not None and delay < SHORTEST_POSTPONEMENT:
             raise ValueError("delay must be at least a second; for less, wait in the handler")
         earliest = later(self.services.clock.now().astimezone(UTC), delay or SHORTEST_POSTPONEMENT)
-        until = earliest if until is None else max(earliest, check_instant(until, "until"))
+        until = earliest if until is None else max(earliest, self._checked_time(until, "until"))
         self.requested = Postponed(until=until)
+
+    def _checked_time(self, given: datetime, what: str) -> datetime:
+        instant = check_instant(given, what)
+        if is_past_only_by_default(self.services.clock, instant):
+            self.warn(time_is_of_real_clock(what))
+        return instant
 
     @property
     def running_steps(self) -> Collection[RunningStep]:

@@ -185,3 +185,20 @@ async def test_a_run_at_from_the_real_clock_is_named_if_the_fake_one_has_no_star
         await queue.enqueue(Work(), run_at=dt.datetime.fromisoformat(run_at))
 
     assert ["start=datetime.now(UTC)" in one for one in caplog.messages] == [True] * count
+
+
+@freeze_time("2027-01-01", real_asyncio=True)
+@pytest.mark.parametrize("option", ["expires_at", "deadline", "until"])
+async def test_so_is_any_other_time_of_a_task(storage, caplog, option):
+    """S12.7."""
+    time = {option: dt.datetime.fromisoformat("2027-01-01T03:00Z")}
+
+    async def work(task, context):
+        (context.hand_off if option == "deadline" else context.postpone)(**time)
+
+    async with DurableQueue(storage, clock=FakeQueueClock()) as queue:
+        queue.register(Work, work)
+        await queue.enqueue(Work(), **(time if option == "expires_at" else {}))
+        await queue.drain()
+
+    assert sum(f"a time in {option}= that has passed" in one for one in caplog.messages) == 1

@@ -1,10 +1,7 @@
-"""A function with any `run_in` works in simulated time, or is refused (S33.7)."""
-
-from contextlib import nullcontext
+"""A function with any `run_in` works in simulated time (S33.7)."""
 
 import pytest
 
-from durable_queue import QueueStateError
 from durable_queue.testing import simulate
 from tests.runners.every_place.conftest import only_in
 from tests.testing.simulation.shop import HOUR, flaky, make_queue
@@ -12,14 +9,13 @@ from tests.testing.simulation.shop import HOUR, flaky, make_queue
 pytestmark = [only_in("thread", "process", "dask"), pytest.mark.parametrize("seed", [None, 1])]
 
 
-def test_retries_skip_their_pauses_and_a_cluster_is_refused(place, seed):
+def test_retries_skip_their_pauses(place, seed):
     """S33.7."""
-    run_in = new_runner(place)
     with simulate(seed=seed) as clock, make_queue() as queue:
-        queue.register(flaky, run_in=run_in, timeout=1, replace=True)
+        queue.register(flaky, run_in=new_runner(place), timeout=1, replace=True)
         task_id = queue.enqueue(flaky.bind(2))
-        with pytest.raises(QueueStateError, match="stand-in") if place.name == "dask" else nullcontext():
-            assert (queue.result(task_id), clock.monotonic()) == (3, 2 * HOUR)
+
+        assert (queue.result(task_id), clock.monotonic()) == (3, 2 * HOUR)
 
 
 def test_a_stand_in_runs_here(place, seed):

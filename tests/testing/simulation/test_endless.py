@@ -187,3 +187,40 @@ def test_a_wait_ends_when_a_task_crashes_its_queue(seed):
 
     with simulate(seed=seed), make_queue(die) as queue, pytest.raises(QueueClosedError):
         queue.result(queue.enqueue(die.bind(), delay=1), timeout=60)
+
+
+@task
+def again(times: int, width: int = 1) -> None:
+    for _ in range(width if times else 0):
+        TaskContext.current().spawn(again.bind(times - 1))
+
+
+def test_a_task_that_makes_tasks_for_ever_ends_even_advance(store, seed):
+    """S33.3."""
+    with simulate(seed=seed, max_jumps=10) as clock, make_queue(again, store=store) as queue:
+        queue.enqueue(again.bind(-1))
+        with pytest.raises(QueueStateError, match="made tasks more than 10 times in a row"):
+            advance(queue, clock, 1)
+
+
+def test_many_tasks_of_few_generations_are_no_runaway(seed):
+    """S33.3."""
+    with simulate(seed=seed, max_jumps=10), make_queue(again, max_concurrent_tasks=2) as queue:
+        queue.enqueue(again.bind(3, width=20))
+        queue.drain()
+
+        assert queue.counts()["completed"] == 61
+
+
+def test_a_stop_raises_although_an_earlier_wait_was_endless(seed):
+    """S33.3."""
+    with simulate(seed=seed, sleeps_in=[shop]), make_queue() as queue:
+        queue.hold(held := queue.enqueue(add.bind(1), delay=1))
+        with pytest.raises(QueueStateError, match="held"):
+            queue.wait(held)
+        queue.release(held)
+        queue.wait(held)
+        queue.enqueue(doze.bind(1e12))
+        run_until_idle(queue)
+        with pytest.raises(QueueStateError, match="a stop has interrupted"):
+            queue.stop()

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from durable_queue import (
+    DurableQueue,
     MemoryQueueStorage,
     TaskCancelledError,
     TaskContext,
@@ -130,3 +131,26 @@ def test_an_assertion_in_another_process_reaches_the_test(seed):
         with pytest.raises(AssertionError, match="in the task") as caught:
             queue.wait(queue.enqueue(check.bind()))
         assert "test_errors.py" in caught.value.__notes__[0]
+
+
+def test_the_error_of_a_timer_of_the_test_ends_the_wait(seed):
+    with simulate(seed=seed) as clock, make_queue() as queue:
+        task_id = queue.enqueue(add.bind(1), delay=60)
+        clock.call_later(10, lambda: pytest.fail("in the timer"))
+        with pytest.raises(pytest.fail.Exception, match="in the timer"):
+            queue.result(task_id)
+
+        assert queue.result(task_id) == 2
+
+
+async def test_of_several_waits_one_gets_the_error_and_the_others_go_on(store, seed):
+    """S33.6."""
+    with simulate(seed=seed):
+        async with DurableQueue(store, tasks=[check, add], max_concurrent_tasks=2) as queue:
+            await queue.enqueue(check.bind(), delay=1)
+            late = await queue.enqueue(add.bind(1), delay=60)
+            error, *results = await asyncio.gather(
+                *(queue.result(late) for _ in range(3)), return_exceptions=True
+            )
+
+    assert (type(error), results) == (AssertionError, [2, 2])

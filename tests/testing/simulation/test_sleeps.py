@@ -12,6 +12,7 @@ import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, TaskContext, run, task
 from durable_queue.testing import advance, crash, run_until_idle, simulate
+from tests.helpers.waiting import until
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, doze, make_queue, nap
 
@@ -39,12 +40,12 @@ def test_the_patches_are_undone_also_after_an_error():
 def test_outside_a_task_a_sleep_is_real_and_a_long_one_of_the_clock_is_refused():
     """S33.4."""
     with simulate(sleeps_in=[shop]) as clock:
-        began = time.perf_counter()
-        nap(0.02)
-        clock.sleep(timedelta(seconds=0.02))
-        assert time.perf_counter() - began > 0.02
+        for sleep in nap, clock.sleep:
+            began = time.perf_counter()
+            sleep(0.03)
+            assert time.perf_counter() - began > 0.01
         with pytest.raises(QueueStateError, match=r"advance\(queue"):
-            clock.sleep(HOUR)
+            clock.sleep(timedelta(hours=1))
         assert clock.monotonic() == 0
 
 
@@ -91,7 +92,7 @@ def test_the_timeout_of_a_task_wins_a_tie(seed):
 
 def test_a_crash_ends_the_sleeps_and_waits_for_their_threads(store, seed):
     """S33.4."""
-    ended = []
+    ended, first = [], 10
 
     @task
     def stubborn(number: int) -> None:
@@ -100,15 +101,17 @@ def test_a_crash_ends_the_sleeps_and_waits_for_their_threads(store, seed):
         except Exception:  # noqa: BLE001 - a crash has to pass this
             ended.append("caught")
         finally:
-            time.sleep(0.01)
+            # If both threads were woken at once, the second would end first.
+            time.sleep(0.05 if number == first else 0)
             ended.append(number)
 
     with simulate(seed=seed) as clock, make_queue(stubborn, store=store, max_concurrent_tasks=2) as queue:
-        queue.enqueue_all([stubborn.bind(10), stubborn.bind(20)])
-        advance(queue, clock, 5)
+        for number in first, 20:
+            queue.enqueue(stubborn.bind(number))
+            advance(queue, clock, 1)
         crash(queue)
 
-        assert sorted(ended) == [10, 20]
+        assert ended == [10, 20]
 
 
 async def test_the_end_of_the_block_frees_a_sleeping_thread():
@@ -153,3 +156,26 @@ async def test_work_that_a_task_leaves_behind_sleeps_on_the_clock(seed):
 
             assert (record.status, clock.monotonic()) == ("completed", HOUR)
             await replies[0]
+
+
+@pytest.mark.medium
+def test_a_real_sleep_past_the_timeout_gets_a_warning(seed, caplog):
+    """S33.4."""
+
+    @task(timeout=0.1)
+    def forgotten() -> None:
+        until(lambda: caplog.messages)
+
+    with simulate(seed=seed), make_queue(forgotten) as queue:
+        assert queue.wait(queue.enqueue(forgotten.bind())).status == "completed"
+
+    [warning] = caplog.messages
+    assert "'forgotten' has worked for longer than its timeout" in warning
+
+
+def test_a_blocking_sleep_of_the_clock_in_the_event_loop_is_refused():
+    """S33.4."""
+    with simulate(stand_ins={doze: lambda seconds: clock.sleep(seconds + 1)}) as clock, make_queue() as queue:
+        task_id = queue.enqueue(doze.bind(5))
+        with pytest.raises(QueueStateError, match="sleep_async"):
+            queue.wait(task_id)

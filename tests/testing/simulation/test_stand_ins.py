@@ -6,8 +6,8 @@ from unittest import mock
 
 import pytest
 
-from durable_queue import FakeQueueClock, MemoryQueueStorage, TaskContext, run, task
-from durable_queue.testing import simulate
+from durable_queue import FakeQueueClock, MemoryQueueStorage, QueueStateError, TaskContext, run, task
+from durable_queue.testing import advance, simulate
 from tests.testing.simulation.shop import HOUR, add, doze, flaky, make_queue
 
 
@@ -140,3 +140,28 @@ def test_a_task_class_has_a_stand_in_for_its_handler():
     with simulate(stand_ins={Greet: lambda task, _context: task.name}), make_queue() as queue:
         queue.register(Greet, lambda _task, _context: "real", type="greet")
         assert queue.result(queue.enqueue(Greet("ada"))) == "ada"
+
+
+def test_one_stand_in_for_two_functions_reaches_only_its_own_real_one():
+    """S33.7."""
+
+    def fake(number):
+        return flaky(2) if number == 1 else -number
+
+    with simulate(stand_ins={add: fake, flaky: fake}):
+        assert add(1) == -2
+
+
+def test_an_async_stand_in_is_awaited_in_a_direct_call_of_a_plain_function():
+    """S33.7."""
+    caller = task(twice)
+    with simulate(stand_ins={add: seven}):
+        assert twice(1) == run(caller.bind(1), MemoryQueueStorage(), tasks=[caller]) == 14
+
+
+def test_a_stand_in_with_other_parameters_is_not_retried_in_silence():
+    """S33.7."""
+    with simulate(stand_ins={flaky: lambda: 1}) as clock, make_queue() as queue:
+        queue.enqueue(flaky.bind(1))
+        with pytest.raises(QueueStateError, match="stand-in for flaky does not take the arguments"):
+            advance(queue, clock, 9 * HOUR)

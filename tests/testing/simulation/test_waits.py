@@ -6,7 +6,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -286,7 +286,7 @@ def test_a_queue_from_before_the_block_refuses_to_wait_unless_it_was_given_a_clo
 
 def test_after_the_block_a_queue_has_the_real_clock_and_no_thread_is_left():
     """S33.1."""
-    before = set(threading.enumerate())
+    before, began = set(threading.enumerate()), datetime.now(UTC)
     with simulate(), make_queue() as queue:
         queue.result(queue.enqueue(add.bind(1)))
     for thread in set(threading.enumerate()) - before:
@@ -294,7 +294,7 @@ def test_after_the_block_a_queue_has_the_real_clock_and_no_thread_is_left():
         assert not thread.is_alive()
 
     with make_queue() as queue:
-        assert queue.get_task(queue.enqueue(add.bind(1))).created_at < FAKE_START
+        assert began <= queue.get_task(queue.enqueue(add.bind(1))).created_at <= datetime.now(UTC)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,99 @@
+"""Why a wait in simulated time cannot end, and the error that says so."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection
+from contextlib import suppress
+from typing import NamedTuple
+
+from durable_queue.errors import QueueStateError
+from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask
+
+MOST_EXPLAINED = 3
+
+READ_WITHIN = 1.0
+"""The real seconds for the explanations. A storage that stalls must not keep the error back."""
+
+
+class Endless(NamedTuple):
+    """The reason for giving up a wait, and the tasks to explain in place of those that it waits for."""
+
+    why: str
+    ids: Collection[str] = ()
+
+    async def error(self, queue: DurableQueue, awaited: Collection[str]) -> QueueStateError:
+        """Return the error. If none of the named tasks is active, it explains the oldest active ones."""
+        engine, ids = engine_of(queue), list(self.ids or awaited)
+        lines = [f"{self.why}. This is {engine.clock!r}."]
+        with suppress(Exception):
+            async with asyncio.timeout(READ_WITHIN):
+                stored = await engine.storage.get_many(ids) if ids else {}
+                tasks = [stored[one] for one in ids if one in stored and not stored[one].status.is_terminal]
+                tasks = tasks or await queue.get_tasks(status=ACTIVE_STATUSES, limit=MOST_EXPLAINED)
+                lines += [str(await queue.explain(task.id)) for task in tasks[:MOST_EXPLAINED]]
+        return QueueStateError("\n".join(lines))
+
+
+NO_TIMER = Endless("the wait cannot end, however far the clock is advanced")
+
+
+def out_of_jumps(max_jumps: int) -> Endless:
+    """Return the reason for a wait that has used up its jumps."""
+    return Endless(
+        f"the wait has not ended after {max_jumps:,} jumps of the clock (max_jumps). Each retry, sleep, run of a "
+        "schedule and poll of a gate takes one. To let a long time pass, call advance first"
+    )
+
+
+def out_of_patience(patience: float, working: Collection[str]) -> Endless:
+    """Return the reason for a wait in which nothing has happened, while the functions of some tasks were working."""
+    cause = (
+        "a function works, and the clock moves only while all of them sleep on it. If the function is in time.sleep "
+        "or asyncio.sleep, list its module in sleeps_in, or call clock.sleep or clock.sleep_async. Otherwise raise "
+        "the patience"
+        if working
+        else "the storage or the probe of a gate does not answer, or a function sleeps for no time in a loop"
+    )
+    return Endless(f"nothing has happened for {patience:g} real seconds (patience); {cause}", working)
+
+
+class Runaway:
+    """Notices work that goes on for ever at one instant, and so needs no jump of the clock.
+
+    Tasks that make tasks are counted in generations, so that a large batch is no runaway. A generation begins with the
+    first attempt of a task that was not yet stored when the last one began.
+
+    Attributes:
+        found: set once there are more than `most` generations, or more than `most` failures of one task.
+    """
+
+    def __init__(self, most: int) -> None:
+        self._most = most
+        self.reset()
+
+    def reset(self) -> None:
+        """Count from zero again."""
+        self.found: Endless | None = None
+        self._failures: Counter[str] = Counter()
+        self._generations = self._last_of_generation = 0
+
+    def note_attempt(self, task: StoredTask, newest_sequence: int | None) -> None:
+        """Count an attempt, given the `sequence` of the last task that its queue has stored, if there is one."""
+        if newest_sequence is not None and task.sequence > self._last_of_generation:
+            self._generations, self._last_of_generation = (
+                self._generations + 1,
+                max(task.sequence, newest_sequence),
+            )
+        if self._generations > self._most:
+            why = f"tasks have made tasks more than {self._most:,} times in a row while no time has passed (max_jumps)"
+            self.found = Endless(why)
+
+    def note_failure(self, task: StoredTask) -> None:
+        """Count an attempt that has raised."""
+        self._failures[task.id] += 1
+        if self._failures[task.id] > self._most:
+            why = f"a task has failed more than {self._most:,} times without a pause (max_jumps)"
+            self.found = Endless(why, [task.id])
