@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Awaitable, Collection, Coroutine
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
@@ -34,7 +34,7 @@ from durable_queue.testing._block import Block
 from durable_queue.testing._endless import NO_TIMER, Endless, Runaway, out_of_jumps, out_of_patience
 from durable_queue.testing._quiet import Quiet
 from durable_queue.testing._reminder import Reminder
-from durable_queue.testing._threads import SingleUseThreads
+from durable_queue.testing._threads import WatchedThreads
 from durable_queue.testing._turns import Turns
 
 T = TypeVar("T")
@@ -66,6 +66,7 @@ class QueuePacer:
         self._waits: list[_Wait] = []
         self._driving: asyncio.Task[None] | None = None
         self._polled_at: tuple[int, float] | None = None
+        self._threads = WatchedThreads()
         self._runaway = Runaway(block.max_jumps)
         self._last_to_raise: Attempt | None = None
         self._has_crashed = False
@@ -78,7 +79,7 @@ class QueuePacer:
         self._turns = Turns(self._clock, self._block.order, engine.notifier.check_conditions)
         self._quiet, self._reminder = Quiet(engine, self._turns), Reminder(engine, self._turns)
         engine.settings.fix_jitter(self._block.draw_jitter)
-        engine.services.use_threads(SingleUseThreads())
+        engine.services.use_threads(self._threads)
         self._block.queues.append(queue)
         self._block.call_at_end(self._end_sleeps)
 
@@ -303,15 +304,14 @@ class QueuePacer:
     # A crash, and the end of the block
 
     async def end_sleeps_after_crash(self) -> None:
-        """End all sleeps. The sleeping threads end one by one, so that their ``finally`` blocks have an order too."""
-        self._has_crashed, threads = True, self._engine.services.threads
-        assert isinstance(threads, SingleUseThreads)
+        """End all sleeps. The sleeping functions end one by one, so that their ``finally`` blocks have an order too."""
+        self._has_crashed = True
         try:
             for sleep, thread in self._turns.end():
+                call = self._threads.calls.get(thread)
                 sleep.cancel()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._block.patience):
-                        await threads.wait_for(thread)
+                if call is not None:
+                    await asyncio.wait([asyncio.wrap_future(call)], timeout=self._block.patience)
         finally:
             self._end_sleeps()
 
