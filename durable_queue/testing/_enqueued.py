@@ -98,7 +98,7 @@ class EnqueuedTask:
         return _with_defaults(task_type, data)
 
     def _is_stored_like(self, task_type: TaskType, call: Call[Any]) -> bool:
-        """Whether a call would get this payload. A tuple may come back as a list, and a class may have no ``==``."""
+        """Whether a call would get this payload. That matters for an argument whose class has no ``==``."""
         with suppress(PayloadError):
             return (
                 not has_outputs(call.arguments)

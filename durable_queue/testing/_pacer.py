@@ -144,6 +144,8 @@ class QueuePacer:
         self._waits.append(wait := _Wait(work, kind))
         wait.work.add_done_callback(self._on_work_done)
         if self._driving is None:
+            self._runaway.reset()
+            self._reminder.check_loop()
             self._driving = asyncio.Task(self._drive(), name="durable_queue simulation")
         try:
             endless = await wait.is_over
@@ -154,7 +156,6 @@ class QueuePacer:
                 self._driving.cancel()
                 self._driving, self._is_held = None, self._takes_turns
                 self._remind_if_unwatched()
-                self._runaway.reset()
         if kind != "stop":
             self.raise_error()
         if endless is not None:

@@ -15,8 +15,8 @@ from durable_queue.testing._turns import Turns
 QUIET_TURNS = 8
 """For how many turns of the event loop nothing must happen. News takes up to four to reach its waiter."""
 
-LOOK_EVERY = 0.02
-"""The real seconds between two looks at a queue that works. Most of its work announces its end at once."""
+FIRST_LOOK, LOOK_EVERY = 0.001, 0.02
+"""The least and the most real seconds between two looks at a queue that works. Only some work announces its end."""
 
 
 class Quiet:
@@ -50,7 +50,7 @@ class Quiet:
             began = loop.time()
             if not self._is_quiet():
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_EVERY):
+                    async with asyncio.timeout(min(max(FIRST_LOOK, self.waited), LOOK_EVERY)):
                         await self._engine.notifier.until(self._is_quiet)
             is_quiet = self._is_quiet() and await self._stays_quiet()
             if not is_quiet:

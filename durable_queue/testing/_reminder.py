@@ -1,4 +1,4 @@
-"""Warns a test with a seed that polls for a task, which will not run until the test waits for the queue."""
+"""Warns of the two hangs that no wait can end: a test with a seed that polls, and an event loop that is frozen."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.methods import standstill
+from durable_queue.clock import SystemQueueClock
 from durable_queue.testing._turns import Turns
 
 logger = logging.getLogger("durable_queue")
@@ -20,6 +21,16 @@ class Reminder:
         self._engine, self._turns = engine, turns
         self._next: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self._has_warned = False
+
+    def check_loop(self) -> None:
+        """Warn if the time of the event loop stands still, so that neither a real sleep nor the patience can end."""
+        # Two readings of a clock that runs are never the same.
+        if not self._has_warned and SystemQueueClock().monotonic() == asyncio.get_running_loop().time():
+            self._has_warned = True
+            logger.warning(
+                "the time of the event loop is frozen, so a wait may hang; pass real_asyncio=True to freeze_time",
+                extra={"task_id": None, "task_type": None},
+            )
 
     def arm(self) -> None:
         """Look for a ready task in a few real seconds, unless `cancel` comes first."""

@@ -17,7 +17,7 @@ from durable_queue._util.checks import check_count, check_kind
 from durable_queue._util.loops import is_in
 from durable_queue._util.times import utc_time
 from durable_queue.clock import Duration, check_span
-from durable_queue.errors import QueueStateError
+from durable_queue.errors import QueueStateError, TaskAlreadyExistsError
 from durable_queue.testing import _sleeps
 from durable_queue.testing._block import Block, ErrorClasses, add_note
 from durable_queue.testing._pacer import QueuePacer
@@ -40,8 +40,8 @@ class SimulatedClock(ClockOfSimulation):
         """Sleep in a task function or a stand-in until the clock has moved that far. Elsewhere, sleep in real time.
 
         Raises:
-            QueueStateError: the sleep would be real, and longer than the block's `patience`. Or it would block the
-                queue's event loop.
+            QueueStateError: the sleep would be real, and longer than the block's `patience`.
+            TypeError: the call comes from the queue's event loop, where you must await `sleep_async` instead.
         """
         if (strand := current_strand.get()) is not None and is_in(strand.loop):
             raise SimulationError(
@@ -143,6 +143,11 @@ def simulate(
         except BaseException as error:
             if seed is not None:
                 add_note(error, f"To repeat this run, use simulate(seed={seed}).")
+            if seed is not None and isinstance(error, TaskAlreadyExistsError):
+                add_note(
+                    error,
+                    "A seed gives each block the same ids. Keep one storage in one block, or vary the seed.",
+                )
             if block.errors:
                 add_note(error, f"A task has also raised {block.errors[0]!r}.")
             raise

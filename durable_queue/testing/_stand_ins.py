@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any
 from unittest.mock import NonCallableMock
 
@@ -16,8 +16,8 @@ from durable_queue._engine.attempts.backend import calling_backend
 from durable_queue._engine.registry.django_tasks import django_path_of
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import check_kind, is_coroutine_function
+from durable_queue._util.loops import running_loop
 from durable_queue.calls import declaration_of
-from durable_queue.errors import QueueStateError
 from durable_queue.functions import cell_of
 from durable_queue.serialization._codec import ClassCodec
 
@@ -29,7 +29,7 @@ _installed: list[StandIns] = []
 list of calls into the digest of each cached caller."""
 
 
-class SimulationError(QueueStateError):
+class SimulationError(TypeError):
     """A mistake in a test that shows inside a task. It is raised in the test, so that no retry hides it."""
 
 
@@ -42,7 +42,8 @@ class _StandIn:
     def call(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call it in place of a plain function. The result is a coroutine if the stand-in's is awaitable."""
         try:
-            if inspect.isfunction(self._function):
+            # A mock with a `spec` only claims to be a function.
+            if type(self._function) is FunctionType:
                 inspect.signature(self._function, follow_wrapped=False).bind(*args, **kwargs)
         except TypeError as error:
             why = f"the stand-in for {self._name} does not take the arguments as they were bound: {error}"
@@ -86,12 +87,12 @@ class StandIns:
             name = getattr(key, "__qualname__", repr(key))
             if not (declaration_of(key) or django_path_of(key) or isinstance(key, type)):
                 raise TypeError(
-                    f"the keys of stand_ins are task functions or task classes, and {name} is neither; replace any "
-                    "other function with unittest.mock.patch"
+                    f"the keys of stand_ins are task functions or task classes, and {name} is neither. For a handler, "
+                    "give its task class. Replace any other function with unittest.mock.patch"
                 )
             if not callable(stand_in):
                 raise TypeError(f"the stand-in for {name} must be a function, such as `lambda *args: result`")
-            self._by_source[django_path_of(key) or _undecorated(key)] = _StandIn(name, stand_in)
+            self._by_source[django_path_of(key) or _identity(_undecorated(key))] = _StandIn(name, stand_in)
 
     def for_type(self, task_type: TaskType) -> Callable[..., Any] | None:
         """Return what a queue calls in place of the handler of a type, or None."""
@@ -106,7 +107,8 @@ class StandIns:
 
     def find(self, source: Any) -> _StandIn | None:
         """Return the stand-in of a class or an undecorated function. That of ``Shop.charge`` serves every instance."""
-        return self._by_source.get(source, self._by_source.get(getattr(source, "__func__", None)))
+        found = self._by_source.get(_identity(source))
+        return found or self._by_source.get(_identity(getattr(source, "__func__", None)))
 
     @contextmanager
     def in_direct_calls(self) -> Iterator[None]:
@@ -135,12 +137,26 @@ def _redirect(function: Callable[..., Any], is_method: bool, /, *args: Any, **kw
         if is_coroutine_function(function):
             return stand_in.call_async(*args[len(instance) :], **kwargs)
         value = stand_in.call(*args[len(instance) :], **kwargs)
-        if inspect.iscoroutine(value):
-            # The caller of a plain function awaits nothing.
-            backend = calling_backend()
-            return asyncio.run(value) if backend is None else backend.call(value)
-        return value
+        return _run_to_end(value) if inspect.iscoroutine(value) else value
     return function(*args, **kwargs)
+
+
+def _run_to_end(coroutine: Coroutine[Any, Any, Any]) -> Any:
+    """Return the result of an async stand-in to the caller of a plain function, who awaits nothing."""
+    if running_loop() is not None:
+        coroutine.close()
+        raise SimulationError(
+            "a coroutine calls a plain task function directly, so its stand-in must not be async"
+        )
+    backend = calling_backend()
+    return asyncio.run(coroutine) if backend is None else backend.call(coroutine)
+
+
+def _identity(source: object) -> object:
+    """Return the name of a function of a module, which stays the same if the test imports that module again."""
+    if inspect.isfunction(source) and "<" not in source.__qualname__:
+        return source.__module__, source.__qualname__
+    return source
 
 
 def _undecorated(function: Any) -> Any:

@@ -1,6 +1,5 @@
 """`enqueued` compares stored tasks with calls (S33.8)."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from unittest.mock import ANY
@@ -27,7 +26,16 @@ def mail(letter: Letter, subject: str = "Welcome", *, files: tuple[Path, ...] = 
 
 
 @task
-def note(value: Sequence[int] | int) -> None: ...
+def note(value: int) -> None: ...
+
+
+@dataclass(eq=False)
+class Stamp:
+    cents: int
+
+
+@task
+def stick(stamp: Stamp) -> None: ...
 
 
 @task
@@ -36,7 +44,7 @@ def archive(folder: Path, texts: list[str]) -> None: ...
 
 @pytest.fixture(name="queue")
 def _queue():
-    with BlockingQueue(MemoryQueueStorage(), tasks=[mail, note, archive], start=False) as queue:
+    with BlockingQueue(MemoryQueueStorage(), tasks=[mail, note, stick, archive], start=False) as queue:
         yield queue
 
 
@@ -54,12 +62,12 @@ def test_an_item_equals_the_calls_with_its_function_and_arguments(queue):
     assert (enqueued(queue), item.record.priority) == ([item], 3)
 
 
-def test_a_value_that_comes_back_as_another_type_still_equals_its_call(queue):
+def test_a_value_of_a_class_without_equality_still_equals_its_call(queue):
     """S33.8."""
-    queue.enqueue(note.bind((1, 2)))
+    queue.enqueue(stick.bind(Stamp(5)))
 
-    assert enqueued(queue) == [note.bind((1, 2))]
-    assert enqueued(queue) != [note.bind((1, 3))]
+    assert enqueued(queue) == [stick.bind(Stamp(5))]
+    assert enqueued(queue) != [stick.bind(Stamp(6))]
 
 
 def test_an_output_equals_that_of_an_equal_call(queue):

@@ -49,6 +49,10 @@ class ConsumerListener(StorageListener):
         if self._parts.status.is_starting:
             # A storage that is not shared would not name these tasks again before the next start.
             self._parts.housekeeping.review_later(waiting)
+        pacer = self._parts.pacer
+        if pacer is not None and pacer.holds_worker() and self._parts.status.is_started:
+            # The worker makes no poll now, and the caller of a request may be the test itself.
+            self._dispatcher.notice_requests()
 
     def _publish(self, changes: ExternalChanges) -> None:
         if self._parts.status.is_started:

@@ -7,11 +7,13 @@ from datetime import timedelta
 import pytest
 
 from durable_queue import (
+    DurableQueue,
     ManualGate,
     MemoryQueueStorage,
     QueueClosedError,
     QueueStateError,
     RetryPolicy,
+    TaskCompleted,
     TaskContext,
     run,
     task,
@@ -224,3 +226,14 @@ def test_a_stop_raises_although_an_earlier_wait_was_endless(seed):
         run_until_idle(queue)
         with pytest.raises(QueueStateError, match="a stop has interrupted"):
             queue.stop()
+
+
+async def test_tasks_that_have_run_before_a_wait_are_no_runaway():
+    with simulate(max_jumps=3):
+        async with DurableQueue(MemoryQueueStorage(), tasks=[doze]) as queue:
+            with queue.subscribe(TaskCompleted) as events:
+                for _ in range(5):
+                    await queue.enqueue(doze.bind(0))
+                    await anext(events)
+
+            assert await queue.result(await queue.enqueue(doze.bind(0))) == 0

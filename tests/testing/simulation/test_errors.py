@@ -6,6 +6,7 @@ import pytest
 
 from durable_queue import (
     DurableQueue,
+    ForwardingStorage,
     MemoryQueueStorage,
     TaskCancelledError,
     TaskContext,
@@ -154,3 +155,21 @@ async def test_of_several_waits_one_gets_the_error_and_the_others_go_on(store, s
             )
 
     assert (type(error), results) == (AssertionError, [2, 2])
+
+
+def test_the_error_comes_only_once_the_outcome_is_stored(seed):
+    """S33.6."""
+
+    class Slow(ForwardingStorage):
+        capabilities = ForwardingStorage.capabilities
+
+        async def apply(self, changes):
+            await asyncio.sleep(0.04)
+            await super().apply(changes)
+
+    with simulate(seed=seed) as clock, make_queue(check, store=Slow(MemoryQueueStorage())) as queue:
+        task_id = queue.enqueue(check.bind())
+        with pytest.raises(AssertionError):
+            advance(queue, clock, 1)
+
+        assert queue.get_task(task_id).status == "failed"

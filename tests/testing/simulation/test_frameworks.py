@@ -3,6 +3,7 @@
 import asyncio
 import subprocess
 import sys
+import time
 import unittest
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -84,8 +85,9 @@ def test_the_plugin_of_anyio(tmp_path):
 def test_freezegun_follows_the_clock_through_a_sleep(store, seed):
     @task
     def times() -> list[str]:
-        before = datetime.now(UTC).isoformat()
+        before, began = datetime.now(UTC).isoformat(), time.monotonic()
         clock.sleep(HOUR)
+        assert time.monotonic() - began == HOUR
         return [before, datetime.now(UTC).isoformat()]
 
     with freeze_time(real_asyncio=True) as frozen, simulate(seed=seed) as clock:
@@ -153,3 +155,12 @@ def test_a_wait_can_be_cancelled_from_outside(seed):
     barrier = asyncio.Barrier(2)
     with simulate(seed=seed):
         assert asyncio.run(main()) == (1, True)
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the system clock reads another source there")
+@pytest.mark.parametrize(("real_asyncio", "count"), [(False, 1), (True, 0)])
+def test_a_frozen_event_loop_gets_a_warning(caplog, real_asyncio, count):
+    with freeze_time(real_asyncio=real_asyncio), simulate(), make_queue() as queue:
+        assert queue.result(queue.enqueue(flaky.bind(1))) == 2
+
+    assert ["real_asyncio=True" in message for message in caplog.messages] == [True] * count

@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from durable_queue import DurableQueue, MemoryQueueStorage, TaskContext, task
+from durable_queue import DurableQueue, MemoryQueueStorage, TaskAlreadyExistsError, TaskContext, task
 from durable_queue._engine.methods import standstill
 from durable_queue.testing import FlakyStorage, run_until_idle, simulate
 from tests.engine.common import pass_turns
@@ -123,3 +123,26 @@ def test_a_seed_does_not_shift_the_calls_that_flaky_storage_counts():
             return reads, storage.calls["apply"]
 
     assert calls(1) == calls(None) == ((0, 0), 3)
+
+
+def test_nothing_is_claimed_during_a_turn():
+    """S33.5."""
+
+    @task
+    def look() -> str:
+        task_id = queue.enqueue(add.bind(1))
+        # This write would otherwise have the claim of the first task.
+        queue.enqueue(add.bind(2))
+        return queue.get_task(task_id).status.value
+
+    with simulate(seed=1), make_queue(look, max_concurrent_tasks=2) as queue:
+        assert queue.result(queue.enqueue(look.bind())) == "pending"
+
+
+def test_a_second_block_with_the_same_seed_and_storage_is_told_why_its_id_is_taken(store):
+    with simulate(seed=1), make_queue(store=store) as queue:
+        queue.enqueue(add.bind(1))
+    with pytest.raises(TaskAlreadyExistsError) as caught, simulate(seed=1), make_queue(store=store) as queue:
+        queue.enqueue(add.bind(2))
+
+    assert "same ids" in caught.value.__notes__[-1]

@@ -177,5 +177,5 @@ def test_a_blocking_sleep_of_the_clock_in_the_event_loop_is_refused():
     """S33.4."""
     with simulate(stand_ins={doze: lambda seconds: clock.sleep(seconds + 1)}) as clock, make_queue() as queue:
         task_id = queue.enqueue(doze.bind(5))
-        with pytest.raises(QueueStateError, match="sleep_async"):
+        with pytest.raises(TypeError, match="sleep_async"):
             queue.wait(task_id)

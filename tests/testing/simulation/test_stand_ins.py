@@ -1,13 +1,15 @@
 """Stand-ins for task functions (S33.7)."""
 
 import asyncio
+import runpy
 from dataclasses import dataclass
 from unittest import mock
 
 import pytest
 
-from durable_queue import FakeQueueClock, MemoryQueueStorage, QueueStateError, TaskContext, run, task
+from durable_queue import FakeQueueClock, MemoryQueueStorage, TaskContext, run, task
 from durable_queue.testing import advance, simulate
+from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, add, doze, flaky, make_queue
 
 
@@ -22,6 +24,8 @@ STAND_INS = {
     "wrapper": lambda: lambda number: seven(-number),
     "Mock": lambda: mock.Mock(return_value=7),
     "MagicMock": lambda: mock.MagicMock(return_value=7),
+    "Mock with a spec": lambda: mock.Mock(spec=add, return_value=7),
+    "autospec": lambda: mock.create_autospec(add, return_value=7),
     "AsyncMock": lambda: mock.AsyncMock(return_value=7),
 }
 
@@ -163,5 +167,20 @@ def test_a_stand_in_with_other_parameters_is_not_retried_in_silence():
     """S33.7."""
     with simulate(stand_ins={flaky: lambda: 1}) as clock, make_queue() as queue:
         queue.enqueue(flaky.bind(1))
-        with pytest.raises(QueueStateError, match="stand-in for flaky does not take the arguments"):
+        with pytest.raises(TypeError, match="stand-in for flaky does not take the arguments"):
             advance(queue, clock, 9 * HOUR)
+
+
+def test_it_holds_for_the_function_of_a_module_that_is_imported_again():
+    """S33.7."""
+    with simulate(stand_ins={add: lambda _: 7}):
+        again = runpy.run_path(shop.__file__, run_name=shop.__name__)["add"]
+        assert run(again.bind(1), MemoryQueueStorage(), tasks=[again]) == 7
+
+
+async def test_a_coroutine_cannot_call_the_async_stand_in_of_a_plain_function():
+    with (
+        simulate(stand_ins={add: lambda _: asyncio.Future()}),
+        pytest.raises(TypeError, match="must not be async"),
+    ):
+        add(1)

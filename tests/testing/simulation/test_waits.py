@@ -231,17 +231,31 @@ async def test_several_waits_return_each_at_its_own_time(store, seed):
             assert await asyncio.gather(*map(time_of_end, [30, 10, 20])) == [30, 10, 20]
 
 
-def test_a_task_from_another_connection_is_seen_before_time_passes(tmp_path, seed):
+def test_a_task_from_another_connection_is_seen_before_time_passes(tmp_path, seed, monkeypatch):
     """S33.1: the enqueuer has the simulated clock too."""
+    # As if the wake-up were late.
+    monkeypatch.setattr("durable_queue._engine.lifecycle.listener.ConsumerListener.wake", lambda *_: None)
     with simulate(seed=seed) as clock, make_queue(store=tmp_path / "tasks.db") as queue:
         queue.enqueue(add.bind(0), delay=HOUR)
+        run_until_idle(queue)
         with closing(sqlite3.connect(tmp_path / "tasks.db")) as connection, connection:
             connection.execute("BEGIN")
             enqueuer = SqliteEnqueuer(connection)
             enqueuer.register(add)
             task_id = enqueuer.enqueue(add.bind(1), delay=5)
 
-        assert (queue.result(task_id), clock.monotonic()) == (2, 5)
+        queue.drain(within=60)
+
+        assert (queue.get_task(task_id).result, clock.monotonic()) == (2, 5)
+
+
+def test_another_queue_on_the_file_is_answered_while_nobody_waits(tmp_path, seed):
+    file = tmp_path / "tasks.db"
+    with simulate(seed=seed), make_queue(store=file) as queue, make_queue(store=file, start=False) as client:
+        task_id = client.enqueue(add.bind(1), delay=HOUR)
+
+        assert client.cancel(task_id)
+        assert queue.wait(task_id).status == "cancelled"
 
 
 def test_a_standby_takes_over_during_a_wait(tmp_path, seed):
