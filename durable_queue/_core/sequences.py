@@ -6,19 +6,15 @@ from durable_queue.storage import QueueStorage
 
 
 class Sequences:
-    """Counts on from the largest `sequence` of a storage, which it reads once: a read for each write would be slow.
+    """Counts on from the largest `sequence` of a storage, which it reads once: a read for each write would be slow."""
 
-    Attributes:
-        last: the largest number that was taken; None before the first.
-    """
-
-    __slots__ = ("last",)
+    __slots__ = ("_last",)
 
     def __init__(self) -> None:
-        self.last: int | None = None
+        self._last: int | None = None
 
     async def take(self, storage: QueueStorage, count: int, above: int) -> int:
         """Return the first of so many consecutive numbers, all larger than `above` and than those taken before."""
-        first = max(await storage.get_max_sequence() if self.last is None else self.last, above) + 1
-        self.last = first + count - 1
+        first = max(await storage.get_max_sequence() if self._last is None else self._last, above) + 1
+        self._last = first + count - 1
         return first

@@ -25,7 +25,7 @@ from durable_queue._engine.registry.arguments import arguments_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.registry.wrappers import WrappedType
-from durable_queue._engine.simulation import random_source
+from durable_queue._engine.simulation import Pacer, random_source
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
@@ -107,6 +107,7 @@ class Drafter:
         id_length: the least length of a new id.
         hooks: the application's.
         random_bytes: the source of chance in ids.
+        pacer: that of a queue in simulated time.
     """
 
     def __init__(
@@ -115,6 +116,7 @@ class Drafter:
         clock: QueueClock,
         id_generator: Callable[[], str] | None = None,
         hooks: Hooks | None = None,
+        pacer: Pacer | None = None,
     ) -> None:
         self.hooks = hooks or Hooks()
         self.registry = registry
@@ -122,6 +124,7 @@ class Drafter:
         self.id_generator = id_generator
         self.id_length = 32 if id_generator is None else 1
         self.random_bytes = random_source(clock)
+        self.pacer = pacer
         self._newest: datetime | None = None
 
     def created_at(self, now: datetime) -> datetime:
@@ -227,10 +230,8 @@ class Drafting:
                 raise
             which = _which_call(node.task, [one.task for one in self._nodes[:given]])
             raise PayloadError(f"{error.reason} (in {which} of {task_type.name!r})", error.path) from None
-        if options and self._drafter.clock.is_simulated:
-            for option in "run_at", "expires_at":
-                if is_past_only_by_default(self._drafter.clock, options.get(option)):
-                    task_type.notices.warn(time_is_of_real_clock(option))
+        if self._drafter.clock.is_simulated:
+            self._note_in_test(record.id, task_type, options)
         if record.in_order:
             _check_in_order(node, task_type, takes_outputs=bool(outputs))
         return Draft(
@@ -242,6 +243,14 @@ class Drafting:
             outputs,
             node.turn(record) if outputs else NO_TURN,
         )
+
+    def _note_in_test(self, task_id: str, task_type: TaskType, options: Mapping[str, Any]) -> None:
+        """Tell a simulation of a new task, and warn of a time that was meant for the real clock."""
+        if self._drafter.pacer is not None:
+            self._drafter.pacer.note_new_task(task_id)
+        for option in "run_at", "expires_at":
+            if is_past_only_by_default(self._drafter.clock, options.get(option)):
+                task_type.notices.warn(time_is_of_real_clock(option))
 
     def _encode_wrapped(self, node: Node, task_type: WrappedType, record: Any) -> Sequence[str]:
         """Encode a call by the wrapper's parameters, or else by those of the function itself."""

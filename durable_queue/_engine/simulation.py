@@ -15,7 +15,6 @@ from typing import Any, ParamSpec, Protocol, TypeVar
 from durable_queue.clock import FakeQueueClock, QueueClock, SystemQueueClock
 from durable_queue.errors import QueueStateError
 from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.tasks import StoredTask
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -39,8 +38,11 @@ class Pacer(Protocol):
     def raise_error(self) -> None:
         """Raise the first error that the test has yet to get, if there is one."""
 
-    def begin_attempt(self, task: StoredTask, /) -> Awaitable[None]:
+    def begin_attempt(self) -> Awaitable[None]:
         """Return when the calling attempt may go on. It calls this before its first read."""
+
+    def note_new_task(self, task_id: str, /) -> None:
+        """Take note of a task that the caller has drafted. The caller may be an attempt."""
 
     def step(self) -> AbstractAsyncContextManager[None]:
         """Return what encloses the function of a step."""

@@ -63,11 +63,8 @@ def out_of_patience(patience: float, working: Collection[str]) -> Endless:
 class Runaway:
     """Notices work that goes on for ever at one instant, and so needs no jump of the clock.
 
-    Tasks that make tasks are counted in generations, so that a large batch is no runaway. A generation begins with the
-    first attempt of a task that was not yet stored when the last one began.
-
     Attributes:
-        found: set once there are more than `most` generations, or more than `most` failures of one task.
+        found: set once a task has failed more than `most` times, or that many tasks have each made the next.
     """
 
     def __init__(self, most: int) -> None:
@@ -78,16 +75,12 @@ class Runaway:
         """Count from zero again."""
         self.found: Endless | None = None
         self._failures: Counter[str] = Counter()
-        self._generations = self._last_of_generation = 0
+        self._depths: dict[str, int] = {}
 
-    def note_attempt(self, task: StoredTask, newest_sequence: int | None) -> None:
-        """Count an attempt, given the `sequence` of the last task that its queue has stored, if there is one."""
-        if newest_sequence is not None and task.sequence > self._last_of_generation:
-            self._generations, self._last_of_generation = (
-                self._generations + 1,
-                max(task.sequence, newest_sequence),
-            )
-        if self._generations > self._most:
+    def note_new_task(self, task_id: str, maker_id: str) -> None:
+        """Count a task that another one has made."""
+        depth = self._depths[task_id] = self._depths.get(maker_id, 0) + 1
+        if depth > self._most:
             why = f"tasks have made tasks more than {self._most:,} times in a row while no time has passed (max_jumps)"
             self.found = Endless(why)
 

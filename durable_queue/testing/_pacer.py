@@ -23,13 +23,13 @@ from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
+from durable_queue._engine.attempts.backend import current_backend
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.notices import OUTLASTS_SIMULATED_TIMEOUT
 from durable_queue.capabilities import Capability
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.health import RunState
 from durable_queue.queue import DurableQueue, engine_of
-from durable_queue.tasks import StoredTask
 from durable_queue.testing._block import Block
 from durable_queue.testing._endless import NO_TIMER, Endless, Runaway, out_of_jumps, out_of_patience
 from durable_queue.testing._quiet import Quiet
@@ -93,9 +93,12 @@ class QueuePacer:
 
     # What attempts call
 
-    def begin_attempt(self, task: StoredTask) -> Awaitable[None]:
-        self._runaway.note_attempt(task, self._engine.writer.sequences.last)
+    def begin_attempt(self) -> Awaitable[None]:
         return self._turns.begin_attempt()
+
+    def note_new_task(self, task_id: str) -> None:
+        if (maker := current_backend.get()) is not None:
+            self._runaway.note_new_task(task_id, maker.task.id)
 
     def step(self) -> AbstractAsyncContextManager[None]:
         return self._turns.step()

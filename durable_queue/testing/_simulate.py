@@ -148,7 +148,13 @@ def simulate(
                     error,
                     "A seed gives each block the same ids. Keep one storage in one block, or vary the seed.",
                 )
-            if block.errors:
-                add_note(error, f"A task has also raised {block.errors[0]!r}.")
+            _name_others(error, block.errors)
             raise
+    if block.errors:
+        _name_others(block.errors[0], block.errors[1:])
     block.raise_error()
+
+
+def _name_others(error: BaseException, others: list[BaseException]) -> None:
+    for other in dict.fromkeys(map(repr, others)):
+        add_note(error, f"A task has also raised {other}.")

@@ -92,7 +92,11 @@ class StandIns:
                 )
             if not callable(stand_in):
                 raise TypeError(f"the stand-in for {name} must be a function, such as `lambda *args: result`")
-            self._by_source[django_path_of(key) or _identity(_undecorated(key))] = _StandIn(name, stand_in)
+            source = django_path_of(key) or _undecorated(key)
+            self._by_source[source] = _StandIn(name, stand_in)
+            declaration = declaration_of(key)
+            if declaration and (full_name := _name_of(source, declaration.options.get("type") or name)):
+                self._by_source[full_name] = self._by_source[source]
 
     def for_type(self, task_type: TaskType) -> Callable[..., Any] | None:
         """Return what a queue calls in place of the handler of a type, or None."""
@@ -100,15 +104,13 @@ class StandIns:
             # The backend runs a Django task through a plain function with these two parameters.
             return lambda args, kwargs: of_django.call(*args, **kwargs)
         codec = task_type.codec
-        stand_in = self.find(
-            codec.task_class if isinstance(codec, ClassCodec) else _undecorated(task_type.handler)
-        )
+        source = codec.task_class if isinstance(codec, ClassCodec) else _undecorated(task_type.handler)
+        stand_in = self.find(source) or self._by_source.get(_name_of(source, task_type.name))
         return None if stand_in is None else stand_in.call if task_type.is_plain else stand_in.call_async
 
     def find(self, source: Any) -> _StandIn | None:
         """Return the stand-in of a class or an undecorated function. That of ``Shop.charge`` serves every instance."""
-        found = self._by_source.get(_identity(source))
-        return found or self._by_source.get(_identity(getattr(source, "__func__", None)))
+        return self._by_source.get(source) or self._by_source.get(getattr(source, "__func__", None))
 
     @contextmanager
     def in_direct_calls(self) -> Iterator[None]:
@@ -152,11 +154,11 @@ def _run_to_end(coroutine: Coroutine[Any, Any, Any]) -> Any:
     return asyncio.run(coroutine) if backend is None else backend.call(coroutine)
 
 
-def _identity(source: object) -> object:
-    """Return the name of a function of a module, which stays the same if the test imports that module again."""
-    if inspect.isfunction(source) and "<" not in source.__qualname__:
-        return source.__module__, source.__qualname__
-    return source
+def _name_of(function: Any, type_name: str) -> tuple[str, str, str] | None:
+    """Return what a function of a module keeps if the test imports that module again; None for any other function."""
+    if inspect.isfunction(function) and "<" not in function.__qualname__:
+        return function.__module__, function.__qualname__, type_name
+    return None
 
 
 def _undecorated(function: Any) -> Any:

@@ -352,7 +352,7 @@ class Attempt:
         if self._type is not None and (stand_in := stand_in_for(self._type, self._services.clock)):
             self._stand_in, self._runner = stand_in, None
         if (pacer := self._services.pacer) is not None:
-            await pacer.begin_attempt(self.task)
+            await pacer.begin_attempt()
 
     async def _is_spoiled(self, task_type: TaskType, value: object, subprocesses: object) -> bool:
         # The paths that a parent passes on to its children are not its result.

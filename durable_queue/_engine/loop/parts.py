@@ -152,7 +152,7 @@ class Parts(ABC):
         self.resolver: Resolver | None = None
         if options.resolve_type is not None:
             self.resolver = Resolver(options.resolve_type, register, registry, timers.wake_to_claim)
-        self.drafter = drafter = Drafter(registry, clock, options.id_generator, hooks)
+        self.drafter = drafter = Drafter(registry, clock, options.id_generator, hooks, pacer)
         self.cancelled_keys = CancelledKeys(registry)
         self.limiter = limiter = Limiter(clock, registry, timers.wake_to_claim_threadsafe)
         self.log = TaskLog(

@@ -90,7 +90,6 @@ class Writer:
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
         transactions: how many have begun.
-        sequences: numbers the new tasks.
         before_write: may add to each transaction that has changes, after all else is decided; usually None.
     """
 
@@ -101,7 +100,7 @@ class Writer:
         self.batch: Batch | None = None
         self.transactions = 0
         self.before_write: Callable[[Transaction], Awaitable[None]] | None = None
-        self.sequences = Sequences()
+        self._sequences = Sequences()
         # The calls that wait for a transaction, and those of the transaction under way.
         self._calls: deque[_Call] = deque()
         self._taken: list[_Call] = []
@@ -326,7 +325,7 @@ class Writer:
             The conflict, if the transaction has to be decided again. Otherwise None, and the batch and the calls are
             dealt with: they are stored, have failed, or wait for another try.
         """
-        tx = Transaction(self._parts.storage, self._parts.clock.now(), conflicting, self.sequences)
+        tx = Transaction(self._parts.storage, self._parts.clock.now(), conflicting, self._sequences)
         if batch is not None:
             tx = await self._decide_batch(tx, batch)
             if not tx.records:

@@ -7,13 +7,11 @@ from datetime import timedelta
 import pytest
 
 from durable_queue import (
-    DurableQueue,
     ManualGate,
     MemoryQueueStorage,
     QueueClosedError,
     QueueStateError,
     RetryPolicy,
-    TaskCompleted,
     TaskContext,
     run,
     task,
@@ -228,12 +226,13 @@ def test_a_stop_raises_although_an_earlier_wait_was_endless(seed):
             queue.stop()
 
 
-async def test_tasks_that_have_run_before_a_wait_are_no_runaway():
-    with simulate(max_jumps=3):
-        async with DurableQueue(MemoryQueueStorage(), tasks=[doze]) as queue:
-            with queue.subscribe(TaskCompleted) as events:
-                for _ in range(5):
-                    await queue.enqueue(doze.bind(0))
-                    await anext(events)
+def test_a_batch_whose_children_run_first_is_no_runaway():
+    @task
+    def parent() -> None:
+        queue.enqueue(add.bind(1), priority=1)
 
-            assert await queue.result(await queue.enqueue(doze.bind(0))) == 0
+    with simulate(seed=1, max_jumps=3), make_queue(parent) as queue:
+        queue.enqueue_all(parent.bind() for _ in range(10))
+        queue.drain()
+
+        assert queue.counts()["completed"] == 20

@@ -173,3 +173,27 @@ def test_the_error_comes_only_once_the_outcome_is_stored(seed):
             advance(queue, clock, 1)
 
         assert queue.get_task(task_id).status == "failed"
+
+
+def test_the_end_of_the_block_names_the_errors_that_it_cannot_raise(seed):
+    """S33.6."""
+
+    @task
+    def late(seconds: int) -> None:
+        clock.sleep(seconds)
+        raise AssertionError(seconds)
+
+    def test():
+        nonlocal clock
+        with simulate(seed=seed) as clock, make_queue(late, max_concurrent_tasks=2) as queue:
+            queue.enqueue_all([late.bind(1), late.bind(2)])
+            run_until_idle(queue)
+
+    clock = None
+    with pytest.raises(AssertionError) as caught:
+        test()
+
+    assert (caught.value.args, caught.value.__notes__[-1]) == (
+        (1,),
+        "A task has also raised AssertionError(2).",
+    )

@@ -184,3 +184,19 @@ async def test_a_coroutine_cannot_call_the_async_stand_in_of_a_plain_function():
         pytest.raises(TypeError, match="must not be async"),
     ):
         add(1)
+
+
+BY_REGION = {}
+for region in "eu", "us":
+
+    @task(type=f"sync_{region}")
+    def sync() -> str:
+        return "real"
+
+    BY_REGION[region] = sync
+
+
+def test_it_does_not_hold_for_another_function_of_the_same_name():
+    tasks = list(BY_REGION.values())
+    with simulate(stand_ins={BY_REGION["eu"]: lambda: "fake"}):
+        assert run([one.bind() for one in tasks], MemoryQueueStorage(), tasks=tasks) == ["fake", "real"]
