@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from durable_queue._core.retention import Sweep
+from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
 from durable_queue._util.checks import instant_before
@@ -46,6 +47,13 @@ class Retention:
             self._sweep.reset()
             self._epoch = self._read_epoch()
             self._timer = self._clock.call_later(timedelta(0), self._on_timer)
+
+    async def wait_for_first_purge(self) -> None:
+        """Return once the purge that `start` has made due is over."""
+        # Its timer fires in the next turn of the event loop.
+        await checkpoint()
+        if self._purging is not None:
+            await asyncio.wait([self._purging])
 
     def stop(self) -> None:
         """Stop the periodic purge; one in progress ends after its batch."""

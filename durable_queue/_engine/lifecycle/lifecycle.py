@@ -153,6 +153,9 @@ class Lifecycle:
             )
             raise
         wait.end()
+        if self._parts.pacer is not None and self._parts.pacer.holds_worker():
+            # With a seed, the test's next call must find the same tasks in every run.
+            await self.retention.wait_for_first_purge()
 
     async def start_if_free(self) -> bool:
         """Become the consumer, or return False without a word if another queue has the lock."""

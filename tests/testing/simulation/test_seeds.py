@@ -29,7 +29,7 @@ def test_the_history_does_not_depend_on_the_hash_seed():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("story", range(4))
+@pytest.mark.parametrize("story", [0, 1, 2, 52951])
 def test_a_random_story_has_one_history(story):
     """S33.5."""
     assert walk.first_difference(story) is None
@@ -146,3 +146,13 @@ def test_a_second_block_with_the_same_seed_and_storage_is_told_why_its_id_is_tak
         queue.enqueue(add.bind(2))
 
     assert "same ids" in caught.value.__notes__[-1]
+
+
+def test_the_purge_at_a_start_does_not_race_with_the_test(store):
+    """S33.5."""
+    with simulate(seed=1) as clock:
+        with make_queue(store=store) as queue:
+            queue.wait(queue.enqueue(add.bind(1)))
+        clock.advance(60)
+        with make_queue(store=store, retention=30) as queue:
+            assert queue.get_tasks() == []
