@@ -433,6 +433,9 @@ class Lifecycle:
             self._dispatcher.stop()
 
     def _is_all_written(self) -> bool:
+        if self._parts.pacer is not None and not self._writer.is_idle:
+            # Otherwise the speed of the storage would decide whether a simulation has the worker's next write.
+            return False
         return not self._slots.attempts and self._writer.batch is None
 
     async def _interrupt_handlers(self) -> None:
