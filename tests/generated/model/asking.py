@@ -6,6 +6,7 @@ from functools import partial
 from unittest.mock import patch
 
 from durable_queue import DurableQueue, DurableQueueError, TaskGraph
+from durable_queue._engine.methods.operations import Reschedule
 from durable_queue.submission import Submitter
 from tests.generated.model.changes import Call, Move
 from tests.generated.model.changing import ChangingOracle
@@ -95,7 +96,10 @@ async def reschedule(side: Side, task_id: str, move: Move, extra_id: str, way: W
         await _expect_refusal(side, lambda queue: queue.reschedule(task_id, **options), way)
         return
     options = {"run_at": at} if move.is_run_at else {"delay": move.delay}
-    with patch("durable_queue._engine.methods.operations.urandom", lambda _: bytes.fromhex(extra_id)):
+    decide = Reschedule.decide
+    with patch.object(
+        Reschedule, "decide", lambda self, tx, *_: decide(self, tx, lambda _: bytes.fromhex(extra_id))
+    ):
         await side.call(
             lambda queue: queue.reschedule(task_id, priority=move.priority, **options),
             lambda oracle: oracle.reschedule(task_id, at, move.priority, extra_id),
