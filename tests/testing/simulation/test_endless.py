@@ -236,3 +236,15 @@ def test_a_batch_whose_children_run_first_is_no_runaway():
         queue.drain()
 
         assert queue.counts()["completed"] == 20
+
+
+def test_the_next_wait_goes_on_once_the_runaway_task_is_cancelled():
+    """S33.3."""
+    at_once = RetryPolicy.fixed(max_attempts=math.inf, delay=0)
+    with simulate(seed=1, max_jumps=5), make_queue(hopeless) as queue:
+        task_id = queue.enqueue(hopeless.bind(), retry_policy=at_once)
+        with pytest.raises(QueueStateError, match="without a pause"):
+            queue.wait(task_id)
+        queue.cancel(task_id)
+
+        assert queue.result(queue.enqueue(add.bind(1), delay=5)) == 2
