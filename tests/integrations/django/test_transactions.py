@@ -1,7 +1,10 @@
 """Tasks and Django's transactions, with the real queue in each of its places."""
 
+import sqlite3
 import sys
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 
@@ -97,9 +100,27 @@ def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(
     assert ("turn it on" in done.stderr) is (database == "file")
 
 
+def keep_database_open(project):
+    """Keep a race in SQLite away from Django's own file.
+
+    A thread that closes its connection can drop the lock that another thread has just taken. Two processes then write
+    at once. SQLite closes no descriptor while its process holds a lock, and in WAL mode an idle connection holds one.
+    """
+    with closing(sqlite3.connect(project.folder / "db.sqlite3")) as connection:
+        connection.execute("PRAGMA journal_mode = WAL")
+    project.configure("""
+        import sqlite3
+        idle_connection = sqlite3.connect(DATABASES["default"]["NAME"], timeout=60)
+        idle_connection.execute("SELECT count(*) FROM sqlite_master").fetchall()
+    """)
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="the server needs Linux")
-def test_each_committed_user_of_a_thousand_gets_one_mail(project):
+def test_each_committed_user_of_a_thousand_gets_one_mail(project, database):
     """S31.1."""
+    # A queue that shares the file keeps it open by itself.
+    if database == "file":
+        keep_database_open(project)
     # The gate runs other tests beside this one, and SQLite does not serve its waiting writers in order.
     project.configure("""
         if "sqlite" in DATABASES["default"]["ENGINE"]:
@@ -112,7 +133,7 @@ def test_each_committed_user_of_a_thousand_gets_one_mail(project):
 
     with project.serve("gunicorn") as server, ThreadPoolExecutor(8) as clients:
         until(server.answers)
-        assert list(clients.map(sign_up, range(1000))) == [201] * 1000
+        assert Counter(clients.map(sign_up, range(1000))) == {201: 1000}
         until(project.queue.counts, lambda counts: counts[TaskStatus.COMPLETED] >= 900)
         server.stop()
 
