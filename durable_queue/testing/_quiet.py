@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
+from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.simulation import WatchedStorage
 from durable_queue.storage import CallsUnderWay
@@ -65,7 +66,8 @@ class Quiet:
     async def _stays_quiet(self) -> bool:
         seen = self._activity
         for _ in range(QUIET_TURNS):
-            await asyncio.sleep(0)
+            # Not `asyncio.sleep(0)`, which a test may have mocked.
+            await checkpoint()
             if self._activity != seen:
                 return False
         return self._is_quiet()
