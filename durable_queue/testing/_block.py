@@ -16,6 +16,7 @@ from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import TaskCancelledError, TaskTimeoutError
 from durable_queue.outcomes import Completed, Failed, Parked
 from durable_queue.queue import DurableQueue, engine_of
+from durable_queue.testing._endless import Runaway
 from durable_queue.testing._stand_ins import SimulationError, StandIns
 
 ErrorClasses: TypeAlias = type[BaseException] | tuple[type[BaseException], ...]
@@ -28,6 +29,7 @@ class Block:
         order: picks whose turn it is; None without a seed.
         queues: those that were made with its clock.
         errors: those that the test has yet to get, oldest first.
+        runaway: shared by the queues, because a task may enqueue its successor through another queue.
     """
 
     def __init__(
@@ -50,6 +52,7 @@ class Block:
         )
         self.queues: list[DurableQueue] = []
         self.errors: list[BaseException] = []
+        self.runaway = Runaway(max_jumps)
 
     def random_bytes(self, count: int) -> bytes:
         """Return bytes for new ids."""

@@ -31,7 +31,7 @@ from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.health import RunState
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.testing._block import Block
-from durable_queue.testing._endless import NO_TIMER, Endless, Runaway, out_of_jumps, out_of_patience
+from durable_queue.testing._endless import NO_TIMER, Endless, out_of_jumps, out_of_patience
 from durable_queue.testing._quiet import Quiet
 from durable_queue.testing._reminder import Reminder
 from durable_queue.testing._threads import WatchedThreads
@@ -67,7 +67,7 @@ class QueuePacer:
         self._driving: asyncio.Task[None] | None = None
         self._polled_at: tuple[int, float] | None = None
         self._threads = WatchedThreads()
-        self._runaway = Runaway(block.max_jumps)
+        self._runaway = block.runaway
         self._last_to_raise: Attempt | None = None
         self._has_crashed = False
         # The close after an endless wait must neither raise again, nor wait as long again for a function that blocks.

@@ -248,3 +248,20 @@ def test_the_next_wait_goes_on_once_the_runaway_task_is_cancelled():
         queue.cancel(task_id)
 
         assert queue.result(queue.enqueue(add.bind(1), delay=5)) == 2
+
+
+def test_a_runaway_through_a_second_queue_ends_the_wait(tmp_path):
+    """S33.3."""
+
+    @task
+    def again() -> None:
+        other.enqueue(again.bind())
+
+    with (
+        simulate(seed=1, max_jumps=3),
+        make_queue(again, store=tmp_path / "tasks.db", start=False) as other,
+        make_queue(again, store=tmp_path / "tasks.db") as queue,
+    ):
+        queue.enqueue(again.bind())
+        with pytest.raises(QueueStateError, match="tasks have made tasks more than 3 times"):
+            queue.drain()
