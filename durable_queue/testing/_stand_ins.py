@@ -95,7 +95,7 @@ class StandIns:
             source = django_path_of(key) or _undecorated(key)
             self._by_source[source] = _StandIn(name, stand_in)
             declaration = declaration_of(key)
-            if declaration and (full_name := _name_of(source, declaration.options.get("type") or name)):
+            if declaration and (full_name := _name_of(source, declaration.options.get("type"))):
                 self._by_source[full_name] = self._by_source[source]
 
     def for_type(self, task_type: TaskType) -> Callable[..., Any] | None:
@@ -154,10 +154,10 @@ def _run_to_end(coroutine: Coroutine[Any, Any, Any]) -> Any:
     return asyncio.run(coroutine) if backend is None else backend.call(coroutine)
 
 
-def _name_of(function: Any, type_name: str) -> tuple[str, str, str] | None:
+def _name_of(function: Any, type_name: str | None) -> tuple[str, str, str] | None:
     """Return what a function of a module keeps if the test imports that module again; None for any other function."""
     if inspect.isfunction(function) and "<" not in function.__qualname__:
-        return function.__module__, function.__qualname__, type_name
+        return function.__module__, function.__qualname__, type_name or function.__name__
     return None
 
 

@@ -62,6 +62,13 @@ def add(a: int, b: int = 1) -> int:
     return a + b
 
 
+class Till:
+    @staticmethod
+    @task
+    def total() -> int:
+        return 0
+
+
 SLEEPERS = [nap, nap_imported, doze, doze_in_own_loop, nap_in_thread, block_loop, nap_in_step]
 TASKS = [*SLEEPERS, flaky, add]
 

@@ -178,6 +178,13 @@ def test_it_holds_for_the_function_of_a_module_that_is_imported_again():
         assert run(again.bind(1), MemoryQueueStorage(), tasks=[again]) == 7
 
 
+def test_it_holds_for_a_static_method_of_a_module_that_is_imported_again():
+    """S33.7."""
+    with simulate(stand_ins={shop.Till.total: lambda: 7}):
+        again = runpy.run_path(shop.__file__, run_name=shop.__name__)["Till"].total
+        assert run(again.bind(), MemoryQueueStorage(), tasks=[again]) == 7
+
+
 async def test_a_coroutine_cannot_call_the_async_stand_in_of_a_plain_function():
     with (
         simulate(stand_ins={add: lambda _: asyncio.Future()}),
