@@ -324,4 +324,7 @@ class Submitter:
     def _submission(self, nodes: Sequence[Node], answer: Callable[[Mapping[str, str]], T]) -> Submission[T]:
         if self._queue is not None and self._queue.is_closed:
             raise QueueClosedError("the queue is closed; make a new DurableQueue over the same storage")
+        if self._queue is None and self._drafter.clock is not default_clock():
+            # A `simulate` block has begun or ended since the last call.
+            self._drafter = Drafter(self._drafter.registry, default_clock())
         return Submission(self._drafter, nodes, answer, self._cipher)

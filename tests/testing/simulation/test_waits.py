@@ -18,6 +18,7 @@ from durable_queue import (
     QueueStateError,
     RateLimit,
     SystemQueueClock,
+    TaskCompleted,
     TaskContext,
     run,
     task,
@@ -323,3 +324,31 @@ def test_after_the_block_a_queue_has_the_real_clock():
 def test_a_bad_argument_is_named(options, error, text):
     with pytest.raises(error, match=text), simulate(**options):
         pass
+
+
+def test_the_read_of_a_subscription_times_out_without_moving_the_clock(seed):
+    """S33.2."""
+    with simulate(seed=seed) as clock, make_queue() as queue, queue.subscribe(TaskCompleted) as events:
+        queue.enqueue(add.bind(1), delay=0.001)
+        with pytest.raises(TimeoutError):
+            events.get(timeout=0.01)
+
+        assert clock.now() == FAKE_START
+
+
+def test_an_enqueuer_has_the_clock_of_the_block_that_is_open_at_each_call(tmp_path):
+    """S33.1."""
+    path, start = tmp_path / "tasks.db", datetime(2000, 1, 1, tzinfo=UTC)
+    with make_queue(store=path, start=False) as reader, closing(sqlite3.connect(path)) as connection:
+        enqueuer = SqliteEnqueuer(connection)
+        enqueuer.register(add)
+
+        def time_of_new_task():
+            with connection:
+                task_id = enqueuer.enqueue(add.bind(1))
+            return reader.get_task(task_id).created_at
+
+        before = time_of_new_task()
+        with simulate(start=start):
+            assert time_of_new_task() == start
+        assert time_of_new_task() >= before > start
