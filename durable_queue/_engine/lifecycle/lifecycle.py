@@ -434,7 +434,7 @@ class Lifecycle:
 
     def _is_all_written(self) -> bool:
         if self._parts.pacer is not None and not self._writer.is_idle:
-            # Otherwise the speed of the storage would decide whether a simulation has the worker's next write.
+            # Otherwise the speed of the storage would decide whether the worker's next write is stored before the stop.
             return False
         return not self._slots.attempts and self._writer.batch is None
 
