@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 import socket
 import weakref
+from asyncio import sleep
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
@@ -541,7 +541,8 @@ class SqliteQueueStorage(QueueStorage):
         connection.wake_ups.listen()
         if connection.is_quiet(log.skip_poll):
             # Yield, so that a caller that polls in a loop does not starve other tasks.
-            await asyncio.sleep(0)
+            # `sleep` is imported by name, so that a test's mock of `asyncio.sleep` does not get this call.
+            await sleep(0)
             return None
 
         def poll(session: Session) -> list[str] | None:

@@ -181,8 +181,12 @@ def test_a_blocking_sleep_of_the_clock_in_the_event_loop_is_refused():
             queue.wait(task_id)
 
 
-def test_a_mock_of_the_global_sleep_gets_only_the_calls_of_the_application(seed):
-    with mock.patch("asyncio.sleep", return_value=7) as sleep, simulate(seed=seed), make_queue() as queue:
+def test_a_mock_of_the_global_sleep_gets_only_the_calls_of_the_application(seed, store):
+    with (
+        mock.patch("asyncio.sleep", return_value=7) as sleep,
+        simulate(seed=seed),
+        make_queue(store=store) as queue,
+    ):
         assert queue.result(queue.enqueue(doze.bind(5), delay=HOUR)) == 7
 
     sleep.assert_awaited_once_with(5, 5)
