@@ -25,6 +25,7 @@ from durable_queue import (
 )
 from durable_queue.testing import FAKE_START, FlakyStorage, advance, crash, run_until_idle, simulate
 from durable_queue_sqlite import SqliteEnqueuer
+from tests.helpers.waiting import until
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, add, doze, flaky, make_queue, nap
 
@@ -334,6 +335,20 @@ def test_the_read_of_a_subscription_times_out_without_moving_the_clock(seed):
             events.get(timeout=0.01)
 
         assert clock.now() == FAKE_START
+
+
+def test_the_read_of_a_listener_times_out_when_the_clock_has_moved_that_far(seed):
+    """S33.2."""
+
+    async def next_timer():
+        return clock.next_timer_at()
+
+    with ThreadPoolExecutor() as pool, simulate(seed=seed) as clock, make_queue() as queue:
+        reading = pool.submit(queue.subscribe(TaskCompleted).get, timeout=HOUR)
+        until(lambda: queue.call(next_timer()) == FAKE_START + timedelta(hours=1))
+        advance(queue, clock, HOUR)
+
+        assert isinstance(reading.exception(), TimeoutError)
 
 
 def test_an_enqueuer_has_the_clock_of_the_block_that_is_open_at_each_call(tmp_path):
