@@ -77,6 +77,9 @@ _PLAIN = """
 """
 
 _MULTIPROCESSING = """
+    # `start` collects every child that has ended. A `join` in another thread could then return without an exit code.
+    collecting = threading.Lock()
+
     def in_child(n):
         if n % 8 == 0:
             asyncio.run(be_refused())
@@ -85,8 +88,10 @@ _MULTIPROCESSING = """
     def work(task, context):
         if task.n % 4 == 0:
             process = multiprocessing.get_context("fork").Process(target=in_child, args=(task.n,))
-            process.start()
-            process.join()
+            with collecting:
+                process.start()
+            with collecting:
+                process.join()
             assert process.exitcode == 7
             children.append(os.fork() or os._exit(7))
 """
