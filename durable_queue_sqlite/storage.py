@@ -6,7 +6,7 @@ import os
 import re
 import socket
 import weakref
-from asyncio import sleep
+from asyncio.tasks import sleep
 from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
@@ -541,7 +541,7 @@ class SqliteQueueStorage(QueueStorage):
         connection.wake_ups.listen()
         if connection.is_quiet(log.skip_poll):
             # Yield, so that a caller that polls in a loop does not starve other tasks.
-            # `sleep` is imported by name, so that a test's mock of `asyncio.sleep` does not get this call.
+            # `sleep` comes from `asyncio.tasks`, which a test's mock of `asyncio.sleep` leaves alone.
             await sleep(0)
             return None
 

@@ -13,6 +13,7 @@ import pytest
 from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, TaskContext, run, task
 from durable_queue.testing import advance, crash, run_until_idle, simulate
 from tests.helpers.waiting import until
+from tests.storage.sqlite.support import run_python
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, doze, make_queue, nap
 
@@ -181,7 +182,7 @@ def test_a_blocking_sleep_of_the_clock_in_the_event_loop_is_refused():
             queue.wait(task_id)
 
 
-def test_a_mock_of_the_global_sleep_gets_only_the_calls_of_the_application(seed, store):
+def test_a_mock_of_the_global_sleep_gets_only_the_calls_of_the_application(seed, store, caplog):
     with (
         mock.patch("asyncio.sleep", return_value=7) as sleep,
         simulate(seed=seed),
@@ -190,3 +191,22 @@ def test_a_mock_of_the_global_sleep_gets_only_the_calls_of_the_application(seed,
         assert queue.result(queue.enqueue(doze.bind(5), delay=HOUR)) == 7
 
     sleep.assert_awaited_once_with(5, 5)
+    assert caplog.messages == []
+
+
+@pytest.mark.medium
+def test_a_storage_that_is_first_imported_under_a_mock_of_the_global_sleep_does_not_keep_it(tmp_path):
+    program = """
+        import sys
+        from unittest import mock
+        from durable_queue.testing import simulate
+        from tests.testing.simulation.shop import HOUR, add, make_queue
+
+        assert "durable_queue_sqlite" not in sys.modules
+        with mock.patch("asyncio.sleep") as sleep:
+            import durable_queue_sqlite
+        with simulate(seed=1), make_queue(store=sys.argv[1]) as queue:
+            print(queue.result(queue.enqueue(add.bind(1), delay=HOUR)), sleep.call_count)
+    """
+
+    assert run_python(program, tmp_path / "tasks.db").split() == ["2", "0"]
