@@ -113,7 +113,8 @@ async def test_it_is_awaited_for_a_durable_queue_and_takes_filters_and_task_clas
         await queue.enqueue(note.bind(1))
 
         assert await enqueued(queue) == [Greet("ada"), note.bind(1)]
-        assert await enqueued(queue, group="people") == [Greet("ada")] != [Greet("bob")]
+        assert await enqueued(queue, group="people") == [Greet("ada")]
+        assert await enqueued(queue, group="people") != [Greet("bob")]
 
 
 def test_a_task_of_an_unknown_type_is_shown_and_equals_no_call():
