@@ -24,7 +24,7 @@ import durable_queue
 from durable_queue._engine.attempts.context import TaskContext
 from durable_queue._engine.methods.register import RegisterOptions, handler_decorator
 from durable_queue._engine.methods.waits import MIN_READ_SECONDS
-from durable_queue._engine.simulation import default_clock
+from durable_queue._engine.simulation import default_clock, simulation_of
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
 from durable_queue._own_storage import storage_at
 from durable_queue._util.checks import check_name, check_optional_delay
@@ -428,7 +428,10 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         events = self._call_or_fall_back(lambda: queue.subscribe(*event_types, buffer=buffer))
-        return BlockingSubscription(events, self._clock, self._open, self._call_sync)
+        # A timeout on a simulated clock would never pass. A read must not move that clock, because an application's
+        # listener reads all the time.
+        clock = SystemQueueClock() if simulation_of(self._clock) else self._clock
+        return BlockingSubscription(events, clock, self._open, self._call_sync)
 
     add_concurrency_limit = _blocking_form(DurableQueue.add_concurrency_limit)
     add_gate = _blocking_form(DurableQueue.add_gate)

@@ -10,11 +10,10 @@ from functools import partial
 from typing import Generic, Self
 
 from durable_queue._engine.events.subscriptions import Event_co, Subscription
-from durable_queue._engine.simulation import simulation_of
 from durable_queue._util.checks import check_optional_delay
 from durable_queue.blocking._inline import Deadline, Fallback
 from durable_queue.blocking._loop_thread import LoopThread
-from durable_queue.clock import Duration, QueueClock, SystemQueueClock, within
+from durable_queue.clock import Duration, QueueClock, within
 from durable_queue.errors import QueueClosedError
 from durable_queue.events import EventsMissed
 
@@ -107,14 +106,8 @@ class BlockingSubscription(Generic[Event_co]):
             raise TimeoutError(f"no event came within {timeout}")
 
     async def _fill(self, timeout: timedelta | None) -> None:
-        late = f"no event came within {timeout}"
-        coming = within(self._clock, timeout, anext(self._events), late)
-        if simulation_of(self._clock) is not None:
-            # A read must not move the simulated clock, because an application's listener reads all the time. So real
-            # time counts too, or a read by the test itself would hang.
-            coming = within(SystemQueueClock(), timeout, coming, late)
         try:
-            event = await coming
+            event = await within(self._clock, timeout, anext(self._events), f"no event came within {timeout}")
         except StopAsyncIteration:
             raise QueueClosedError(
                 "no more events will come: the queue is closed, or the subscription has ended"

@@ -15,7 +15,7 @@ from durable_queue.tasks import ACTIVE_STATUSES, StoredTask
 MOST_EXPLAINED = 3
 
 READ_WITHIN = 1.0
-"""The real seconds for the explanations. A storage that stalls must not keep the error back."""
+"""The real seconds that the explanations may take, however short the patience is."""
 
 
 class Endless(NamedTuple):
@@ -24,12 +24,15 @@ class Endless(NamedTuple):
     why: str
     ids: Collection[str] = ()
 
-    async def error(self, queue: DurableQueue, awaited: Collection[str]) -> QueueStateError:
+    async def error(
+        self, queue: DurableQueue, awaited: Collection[str], patience: float | None
+    ) -> QueueStateError:
         """Return the error. If none of the named tasks is active, it explains the oldest active ones."""
         engine, ids = engine_of(queue), list(self.ids or awaited)
         lines = [f"{self.why}. This is {engine.clock!r}."]
+        # A storage that stalls or fails must not keep the error back.
         with suppress(Exception):
-            async with asyncio.timeout(READ_WITHIN):
+            async with asyncio.timeout(None if patience is None else max(patience, READ_WITHIN)):
                 stored = await engine.storage.get_many(ids) if ids else {}
                 tasks = [stored[one] for one in ids if one in stored and not stored[one].status.is_terminal]
                 tasks = tasks or await queue.get_tasks(status=ACTIVE_STATUSES, limit=MOST_EXPLAINED)
@@ -51,9 +54,9 @@ def out_of_jumps(max_jumps: int) -> Endless:
 def out_of_patience(patience: float, working: Collection[str]) -> Endless:
     """Return the reason for a wait in which nothing has happened, while the functions of some tasks were working."""
     cause = (
-        "a function works, and the clock moves only while all of them sleep on it. If the function is in time.sleep "
-        "or asyncio.sleep, list its module in sleeps_in, or call clock.sleep or clock.sleep_async. Otherwise raise "
-        "the patience"
+        "a function works, and the clock moves only while all of them sleep on it. If the function or its helper is "
+        "in time.sleep or asyncio.sleep, add the module with that call to sleeps_in. A stand-in can call clock.sleep "
+        "or clock.sleep_async. Otherwise raise the patience"
         if working
         else "the storage or the probe of a gate does not answer, or a function sleeps for no time in a loop"
     )

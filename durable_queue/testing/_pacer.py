@@ -162,7 +162,7 @@ class QueuePacer:
         if kind != "stop":
             self.raise_error()
         if endless is not None:
-            raise await endless.error(self._queue, ids)
+            raise await endless.error(self._queue, ids, self._block.patience)
         if kind == "tasks":
             self._has_given_up = False
         result: T = wait.work.result()
@@ -299,9 +299,8 @@ class QueuePacer:
             else:
                 if is_first:
                     of_stop = Endless(f"a stop has interrupted its tasks: {endless.why}", endless.ids)
-                    self._block.errors.append(
-                        await of_stop.error(self._queue, list(self._engine.slots.attempts))
-                    )
+                    running = list(self._engine.slots.attempts)
+                    self._block.errors.append(await of_stop.error(self._queue, running, self._block.patience))
                 wait.jumps = 0
                 self._engine.lifecycle.end_grace()
 

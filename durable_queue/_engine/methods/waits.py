@@ -145,7 +145,8 @@ class Waits:
 
     async def _read(self, read: Coroutine[Any, Any, T], timeout: timedelta | None, began: float) -> T:
         """Return the answer of a read, or raise TimeoutError: it may have to wait for a lock or a slow disk."""
-        if timeout is None:
+        # In a simulation no time passes during a read, so the speed of the disk must not decide about a timeout.
+        if timeout is None or self._parts.pacer is not None:
             return await read
         # In a task of its own, because a storage may finish a call before it lets the caller be cancelled.
         reading = asyncio.Task(read, name="durable_queue read")

@@ -19,6 +19,7 @@ from durable_queue import (
 from durable_queue.testing import FlakyStorage, advance, crash, run_until_idle, simulate
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import add, doze, make_queue
+from tests.testing.simulation.slow_reads import SlowReads
 
 
 @task(retries=math.inf)
@@ -37,6 +38,15 @@ def test_without_a_timer_the_error_has_the_seed_the_time_and_three_explanations(
         first, *explanations = str(caught.value).splitlines()
         assert "simulate(seed=7) at 2030-01-01 00:00:00 UTC" in first
         assert "\n".join(explanations) == "\n".join(str(queue.explain(one)) for one in ids[:3])
+
+
+def test_the_explanations_of_a_slow_storage_may_take_as_long_as_the_patience(monkeypatch):
+    """S33.3."""
+    monkeypatch.setattr("durable_queue.testing._endless.READ_WITHIN", 0)
+    with simulate(seed=1), make_queue(store=SlowReads(MemoryQueueStorage())) as queue:
+        queue.hold(held := queue.enqueue(add.bind(1)))
+        with pytest.raises(QueueStateError, match="held"):
+            queue.wait(held)
 
 
 @pytest.mark.parametrize(

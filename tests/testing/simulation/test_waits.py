@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from unittest import mock
 
 import pytest
 
@@ -23,11 +24,13 @@ from durable_queue import (
     run,
     task,
 )
+from durable_queue.clock import within
 from durable_queue.testing import FAKE_START, FlakyStorage, advance, crash, run_until_idle, simulate
 from durable_queue_sqlite import SqliteEnqueuer
 from tests.helpers.waiting import until
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, add, doze, flaky, make_queue, nap
+from tests.testing.simulation.slow_reads import SlowReads
 
 WAITS = {
     "result": lambda queue, task_id: queue.result(task_id),
@@ -337,18 +340,30 @@ def test_the_read_of_a_subscription_times_out_without_moving_the_clock(seed):
         assert clock.now() == FAKE_START
 
 
-def test_the_read_of_a_listener_times_out_when_the_clock_has_moved_that_far(seed):
+def test_the_clock_does_not_jump_to_the_timeout_of_a_listener(seed):
+    """S33.2: a listener reads again in real time, so the times of a seed would depend on the machine."""
+    with (
+        mock.patch("durable_queue.blocking._events.within", wraps=within) as reading,
+        ThreadPoolExecutor() as pool,
+        simulate(seed=seed) as clock,
+        make_queue() as queue,
+    ):
+        queue.hold(held := queue.enqueue(add.bind(1), delay=1))
+        pool.submit(queue.subscribe(TaskCompleted).get, timeout=HOUR)
+        until(lambda: reading.called)
+        with pytest.raises(QueueStateError, match="held"):
+            queue.wait(held)
+
+        assert clock.monotonic() < HOUR
+
+
+def test_a_timeout_of_zero_finds_a_task_that_has_ended_however_slow_the_read_is(seed, monkeypatch):
     """S33.2."""
+    monkeypatch.setattr("durable_queue._engine.methods.waits.MIN_READ_SECONDS", 0)
+    with simulate(seed=seed), make_queue(store=SlowReads(MemoryQueueStorage())) as queue:
+        queue.wait(task_id := queue.enqueue(add.bind(1)))
 
-    async def next_timer():
-        return clock.next_timer_at()
-
-    with ThreadPoolExecutor() as pool, simulate(seed=seed) as clock, make_queue() as queue:
-        reading = pool.submit(queue.subscribe(TaskCompleted).get, timeout=HOUR)
-        until(lambda: queue.call(next_timer()) == FAKE_START + timedelta(hours=1))
-        advance(queue, clock, HOUR)
-
-        assert isinstance(reading.exception(), TimeoutError)
+        assert queue.wait(task_id, timeout=0).result == 2
 
 
 def test_an_enqueuer_has_the_clock_of_the_block_that_is_open_at_each_call(tmp_path):
