@@ -49,7 +49,9 @@ async def _advance_simulation(
     engine.begin_call()
     check_made_in_block(engine.clock)
     if queue.run_state not in states:
-        raise QueueStateError(f"the queue is {queue.run_state.value}; {name} needs one that is running")
+        raise QueueStateError(
+            f"the queue is {queue.run_state.value}; {name} needs one that has been started and runs tasks"
+        )
     await engine.pacer.advance(delta)
 
 

@@ -109,8 +109,9 @@ def simulate(
             timeout and limits. It runs in this process, bypasses the cache, and also takes the function's direct calls.
         raise_errors: the errors of tasks that are raised in the test, from a wait or at the end of the block. What
             ``pytest.fail`` raises counts too. The task is stored as it would be anyway. ``()`` turns this off.
-        max_jumps: how often the clock may jump in one wait other than `advance`. It also limits the failures of a task,
-            and a chain of tasks that make tasks, while no time passes.
+            A stand-in that does not fit its function always raises.
+        max_jumps: how often the clock may jump in one wait other than `advance`. While no time passes, a task may
+            fail that often too. A chain of tasks that each make the next may grow by as many.
         patience: for how long nothing may happen in a wait, in real time. Pass None to use a debugger.
 
     Yields:
@@ -125,7 +126,7 @@ def simulate(
     seconds = None if patience is None else check_span(patience, "patience").total_seconds()
     clock, replacements = SimulatedClock(start, seed, seconds), StandIns(stand_ins)
     with ExitStack() as undo:
-        block = clock._simulation = _Simulation(  # noqa: SLF001 - of this module
+        block = clock._simulation = _Simulation(  # noqa: SLF001 - the engine finds the block through it
             clock,
             seed=seed,
             stand_ins=replacements,
