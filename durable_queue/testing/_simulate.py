@@ -111,7 +111,7 @@ def simulate(
             ``pytest.fail`` raises counts too. The task is stored as it would be anyway. ``()`` turns this off.
             A stand-in that does not fit its function always raises.
         max_jumps: how often the clock may jump in one wait other than `advance`. While no time passes, a task may
-            fail that often too. A chain of tasks that each make the next may grow by as many.
+            fail that often, and a chain of tasks that each make the next may grow by that many tasks.
         patience: for how long nothing may happen in a wait, in real time. Pass None to use a debugger.
 
     Yields:

@@ -131,9 +131,6 @@ class HandOffs:
             # The handler cannot wait for its own return; retrieve a later error so that asyncio does not log it.
             answer.add_done_callback(lambda done: done.cancelled() or done.exception())
             return True
-        if (pacer := self._parts.pacer) is not None:
-            # The handler may sleep on the simulated clock, which moves only during a wait.
-            return await pacer.drive(asyncio.wait_for(answer, None), [attempt.task.id])
         return await answer
 
     async def _decide(

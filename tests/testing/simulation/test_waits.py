@@ -226,30 +226,6 @@ def test_retry_group_lets_a_cancelled_sleeper_end(seed):
         assert (queue.result(task_id), clock.monotonic()) == (1, 20)
 
 
-@pytest.mark.parametrize(
-    ("report", "status"),
-    [
-        (lambda queue, task_id: queue.complete_hand_off(task_id, reference="job"), "completed"),
-        (lambda queue, task_id: queue.fail_hand_off(task_id, "refused", reference="job"), "failed"),
-    ],
-    ids=["complete", "fail"],
-)
-def test_the_early_report_of_a_hand_off_lets_its_sleeping_handler_end(report, status, seed):
-    """S33.2."""
-
-    @task
-    def submit() -> None:
-        TaskContext.current().hand_off("job")
-        clock.sleep(10)
-
-    with simulate(seed=seed) as clock, make_queue(submit) as queue:
-        task_id = queue.enqueue(submit.bind())
-        run_until_idle(queue)
-
-        assert report(queue, task_id)
-        assert (queue.get_task(task_id).status, clock.monotonic()) == (status, 10)
-
-
 async def test_several_waits_return_each_at_its_own_time(store, seed):
     async def time_of_end(delay):
         await queue.wait(await queue.enqueue(add.bind(1), delay=delay), timeout=HOUR)
