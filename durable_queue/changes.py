@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 import attrs
@@ -61,7 +61,8 @@ class Preconditions:
 
         Args:
             holders: returns the key and id of each active record with one of some keys.
-            statuses: returns the status of each stored record among some ids.
+            statuses: returns the status of each stored record among some ids. These may be any ids, not only those
+                of the attribute `statuses`.
             dependents: returns the ids of the records that depend on any of some ids.
         """
         found: set[str] = set()
@@ -74,6 +75,31 @@ class Preconditions:
             others = set(dependents(task_ids)).difference(known)
             if others and only_waiting:
                 others = {id_ for id_, status in statuses(others).items() if status is TaskStatus.WAITING}
+            found |= others
+        return found
+
+    async def find_conflicts_async(
+        self,
+        *,
+        holders: Callable[[Collection[str]], Awaitable[Iterable[tuple[str, str]]]],
+        statuses: Callable[[Collection[str]], Awaitable[Mapping[str, TaskStatus | None]]],
+        dependents: Callable[[Collection[str]], Awaitable[Iterable[str]]],
+    ) -> set[str]:
+        """Return what `find_conflicts` does, given the same lookups as coroutine functions.
+
+        The lookups are awaited one at a time, so they can share the connection of your transaction.
+        """
+        found: set[str] = set()
+        if self.holders:
+            found.update(id_ for key, id_ in await holders(self.holders) if id_ not in self.holders[key])
+        if self.statuses:
+            stored = await statuses(self.statuses)
+            found.update(id_ for id_, allowed in self.statuses.items() if stored.get(id_) not in allowed)
+        for task_ids, known, only_waiting in self.dependents:
+            others = set(await dependents(task_ids)).difference(known)
+            if others and only_waiting:
+                stored = await statuses(others)
+                others = {id_ for id_, status in stored.items() if status is TaskStatus.WAITING}
             found |= others
         return found
 
