@@ -18,10 +18,13 @@ import pytest
 
 # An adapter's author sees the values that differ only if the asserts are rewritten.
 pytest.register_assert_rewrite(
-    "contract_tests._capabilities", "contract_tests._methods", "contract_tests._sizes", "contract_tests._walk"
+    *(
+        f"contract_tests.{part}"
+        for part in ("_capabilities", "_methods", "_queues", "_reads", "_sizes", "_walk")
+    )
 )
 
-from contract_tests._base import Damage, LoseClaim, OpenStorage, WriteMarker, make_task
+from contract_tests._base import CauseOutage, Damage, LoseClaim, OpenStorage, WriteMarker, make_task
 from contract_tests._capabilities.atomic import AtomicArea
 from contract_tests._capabilities.cache import CacheArea
 from contract_tests._capabilities.children import ChildrenArea
@@ -49,15 +52,29 @@ from contract_tests._methods.queries import QueriesArea
 from contract_tests._methods.readiness import ReadinessArea
 from contract_tests._methods.records import RecordsArea
 from contract_tests._methods.unreadable import UnreadableArea
+from contract_tests._queues.kills import KillsArea
+from contract_tests._queues.workflows import WorkflowsArea
+from contract_tests._reads import ReadsArea
 from contract_tests._sizes import SizesArea
 from contract_tests._walk import WalkArea
 
-__all__ = ["Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteMarker", "make_task"]
+__all__ = [
+    "CauseOutage",
+    "Damage",
+    "LoseClaim",
+    "OpenStorage",
+    "QueueStorageContract",
+    "WriteMarker",
+    "make_task",
+]
 
 
 # Pytest runs the tests of the last base first, so read this list from the bottom.
 class QueueStorageContract(
     WalkArea,
+    KillsArea,
+    WorkflowsArea,
+    ReadsArea,
     SizesArea,
     # The capabilities
     InOrderArea,
@@ -92,6 +109,7 @@ class QueueStorageContract(
     """Every test of the contract. Subclass it under a name that begins with ``Test`` and override `open_storage`.
 
     The tests of a `Capability` run when the storage declares it. The flags `durable`, `answers_expiry` and
-    `claims_whole_store`, and the fixtures `damage`, `lose_claim` and `write_marker`, widen what is checked.
-    `opens_twice`, `max_text_bytes` and `max_changes` narrow it. What is left out is skipped with a sentence.
+    `claims_whole_store`, and the fixtures `open_in_process`, `outage`, `damage`, `lose_claim` and `write_marker`,
+    widen what is checked. `opens_twice`, `max_text_bytes` and `max_changes` narrow it. A run ends with a list of what
+    it has not checked.
     """

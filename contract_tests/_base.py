@@ -13,6 +13,8 @@ from typing import Any, ClassVar, TypeAlias
 import attrs
 import pytest
 
+from contract_tests import _compat
+from contract_tests._report import Gap, Report, not_checked
 from durable_queue import (
     DependencyFailurePolicy,
     QueueStorage,
@@ -35,6 +37,8 @@ LoseClaim: TypeAlias = Callable[[QueueStorage], Awaitable[None]]
 """What the fixture `lose_claim` may return: it takes the consumer lock away from an open storage."""
 WriteMarker: TypeAlias = Callable[[QueueStorage, StoredTask, JsonText | None], Awaitable[None]]
 """What the fixture `write_marker` may return: it marks the effect of a stored task as done, with a result."""
+CauseOutage: TypeAlias = Callable[[QueueStorage], AbstractAsyncContextManager[None]]
+"""What the fixture `outage` may return: inside its ``async with``, an open storage cannot reach its store."""
 
 T0 = datetime(2026, 3, 1, 12, 0, 0, 500_000, tzinfo=UTC)
 TICK = timedelta(microseconds=1)
@@ -46,11 +50,14 @@ LARGEST_TEXT = 22 * 2**20
 LONG_LIST = 3_000
 """The changes of a list that stands for a large graph or cascade; the queue has no limit."""
 
+LONGEST_LIST = 10_001
+"""The changes of the longest list that a test writes: a task and its ten thousand dependents."""
+
 SHORT_LIST = 100
 """The changes that every adapter has to take in one list, whatever `max_changes` its test class declares."""
 
-SECONDS_TO_OPEN = 30
-"""How long a second storage object may take. One that waits for the first to close would wait for ever."""
+PATIENCE = 30
+"""Seconds after which a test gives up on something that a right adapter does at once."""
 
 ACTIVE = (TaskStatus.PENDING, TaskStatus.WAITING, TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED)
 TERMINAL = (TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStatus.CANCELLED)
@@ -98,6 +105,7 @@ class ContractBase:
             whether a write is stored before `close`.
         max_text_bytes: the largest payload or result that the store takes; at least 150,000.
         max_changes: the longest list that `apply` takes; at least 100.
+        max_lease_seconds: how long the consumer lock of a killed process may last.
         walk_examples: how many random walks are compared with the reference storage.
         walk_steps: how many steps each of them takes at most.
     """
@@ -107,7 +115,8 @@ class ContractBase:
     claims_whole_store: ClassVar[bool] = False
     opens_twice: ClassVar[bool] = True
     max_text_bytes: ClassVar[int] = LARGEST_TEXT
-    max_changes: ClassVar[int] = LONG_LIST
+    max_changes: ClassVar[int] = LONGEST_LIST
+    max_lease_seconds: ClassVar[float] = 10
     walk_examples: ClassVar[int] = 20
     walk_steps: ClassVar[int] = 25
 
@@ -121,6 +130,23 @@ class ContractBase:
             f"{type(self).__name__} must override the fixture open_storage; it returns a function without "
             "arguments whose result is an async context manager over the same store each time"
         )
+
+    @pytest.fixture
+    def open_in_process(self) -> OpenStorage | None:
+        """Return a function that opens the store of `open_storage` in another process, or None.
+
+        The function is pickled, so it cannot be a lambda. Use ``functools.partial(MyStorage, address)``.
+        """
+        return None
+
+    @pytest.fixture
+    def outage(self) -> CauseOutage | None:
+        """Return a function that takes an open storage object and returns an async context manager, or None.
+
+        Inside that context manager the object cannot reach its store, for example because the server is stopped.
+        Afterwards the store is back with all its records.
+        """
+        return None
 
     @pytest.fixture
     def damage(self) -> Damage | None:
@@ -146,22 +172,41 @@ class ContractBase:
         """
         return None
 
+    @pytest.fixture(autouse=True)
+    def _with_report(self, pytestconfig: pytest.Config) -> None:
+        # An entry point would load the plugin in every project that has installed the queue.
+        if not pytestconfig.pluginmanager.has_plugin(Report.NAME):
+            pytestconfig.pluginmanager.register(Report(ContractBase), Report.NAME)
+
     def _needs_durable(self) -> None:
         if not self.durable:
-            pytest.skip("this adapter does not outlive its process: durable is not set")
+            not_checked("that records outlive the storage object", "Set durable = True")
+
+    def _needs_whole_store(self) -> None:
+        if not self.claims_whole_store:
+            not_checked(
+                "that two queues on one store never run the same task",
+                "Lock the whole store, and set claims_whole_store = True",
+            )
+
+    async def _needs_two_connections(self, open_storage: OpenStorage) -> None:
+        async with open_storage() as storage:
+            needs(storage, Capability.SHARED)
+            if not self.durable or _compat.is_earlier(storage):
+                self._needs_whole_store()
 
     @asynccontextmanager
     async def _as_after_a_crash(self, open_storage: OpenStorage) -> AsyncIterator[QueueStorage]:
         """Open the store beside an object that is still open, to see what would be left if its process were killed."""
         self._needs_durable()
         if not self.opens_twice:
-            pytest.skip("opens_twice is False, so it is not checked that a write is stored before close")
+            not_checked("that a write is stored before close", "Set opens_twice = True")
         with noting(
             "A second storage object looked for what the first had acknowledged, while the first was still open. "
             "Commit each write before its call returns. "
             "If the store cannot be opened twice, set opens_twice = False in the test class."
         ):
-            async with asyncio.timeout(SECONDS_TO_OPEN), open_storage() as storage:
+            async with asyncio.timeout(PATIENCE), open_storage() as storage:
                 yield storage
 
 
@@ -222,7 +267,8 @@ _WITHOUT = {
 def needs(storage: QueueStorage, capability: Capability) -> None:
     """Skip the test unless the storage has a capability."""
     if capability not in capabilities_of(storage):
-        pytest.skip(f"this adapter does not declare Capability.{capability.name}: {_WITHOUT[capability]}")
+        reason = f"this adapter does not declare Capability.{capability.name}: {_WITHOUT[capability]}"
+        raise Gap(reason, undeclared=capability)
 
 
 def make_task(id: str = "task", **fields: Any) -> StoredTask:

@@ -6,9 +6,9 @@
 from __future__ import annotations
 
 from inspect import getattr_static
+from typing import NoReturn
 
-import pytest
-
+from contract_tests._report import not_checked
 from durable_queue import QueueStorage
 from durable_queue.storage import Capability, ExternalChanges, ForwardingStorage
 from durable_queue.tasks import StoredTask
@@ -25,10 +25,15 @@ def is_earlier(storage: QueueStorage) -> bool:
 def needs_declared(storage: QueueStorage, capability: Capability) -> None:
     """Skip the test for an earlier subclass, which has inherited a capability that is newer than itself."""
     if is_earlier(storage):
-        pytest.skip(
-            f"this adapter only inherits Capability.{capability.name}, and the queue relies on it: "
-            "set capabilities, with it to have it checked, or without it"
+        not_checked(
+            f"Capability.{capability.name}, which this adapter only inherits and the queue relies on",
+            "Set capabilities, with or without it",
         )
+
+
+def skip_newer_rules() -> NoReturn:
+    """Skip the test of a rule that is newer than an earlier adapter."""
+    not_checked("the rules that are newer than this adapter", "Set capabilities")
 
 
 def take_news(storage: QueueStorage) -> list[ExternalChanges]:

@@ -12,6 +12,7 @@ import pytest
 from contract_tests._base import (
     LARGEST_TEXT,
     LONG_LIST,
+    LONGEST_LIST,
     T0,
     ContractBase,
     OpenStorage,
@@ -25,10 +26,18 @@ from contract_tests._base import (
 )
 from contract_tests._capabilities.cache import needs_cache
 from contract_tests._capabilities.steps import needs_steps
+from contract_tests._report import lacks, not_checked
 from durable_queue import Delete, QueueStorage, Save, TaskFailure, TaskStatus, Update
 from durable_queue.changes import Change
 from durable_queue.serialization import JsonText
-from durable_queue.storage import CacheEntry, Capability, SaveEntry, StoredStep
+from durable_queue.storage import (
+    CacheEntry,
+    Capability,
+    KnownDependents,
+    Preconditions,
+    SaveEntry,
+    StoredStep,
+)
 
 _KEY_ID = "0123456789ab"
 _LARGEST_PLAIN_TEXT = 16 * 2**20
@@ -54,9 +63,9 @@ class SizesArea(ContractBase):
         with noting(f"If the store cannot take {what.format(size)}, set {limit} in the test class."):
             yield size
         if size < needed:
-            pytest.skip(
-                f"this adapter takes only {what.format(size)} ({limit}): the queue may write more, "
-                "and a task whose outcome is refused stays running"
+            lacks(
+                f"room for more than {what.format(size)} ({limit})",
+                "A task whose outcome is refused stays running",
             )
 
     @pytest.mark.asyncio
@@ -141,4 +150,30 @@ class SizesArea(ContractBase):
                 _assert_equal(ids(await storage.get_all()), names)
 
                 await storage.apply([Delete(name) for name in names])
+                _assert_equal(await storage.get_all(), [])
+
+    @pytest.mark.asyncio
+    async def test_a_task_has_ten_thousand_dependents(self, open_storage: OpenStorage) -> None:
+        """C9.9, C7.4: one list saves a task with ten thousand dependents, one cancels them and one deletes them."""
+        names = [f"t{number:04}" for number in range(LONGEST_LIST - 1)]
+        async with open_storage() as storage:
+            needs(storage, Capability.ATOMIC)
+            if self.max_changes < LONGEST_LIST:
+                not_checked("a task with ten thousand dependents", "Raise max_changes")
+            waiting = [in_status(TaskStatus.WAITING, name, depends_on=("root",)) for name in names]
+            tasks = [make_task("root"), *waiting]
+            unchanged = Preconditions(
+                statuses=dict.fromkeys(names, (TaskStatus.CANCELLED,)),
+                dependents=[KnownDependents(["root"], frozenset(names))],
+            )
+            with noting("Send several statements in one transaction, or set max_changes in the test class."):
+                await storage.apply([Save(task) for task in tasks])
+                _assert_equal(ids(await storage.get_waiting_dependents("root")), names)
+                _assert_equal(ids(await storage.get_judgeable(["root"])), names)
+                _assert_equal(ids(await storage.get_blocked_by(["root"])), names)
+                await storage.apply(
+                    [Update(attrs.evolve(task, status=TaskStatus.CANCELLED)) for task in tasks]
+                )
+                _assert_equal(await storage.get_waiting_dependents("root"), [])
+                await storage.apply([*map(Delete, names), Delete("root", preconditions=unchanged)])
                 _assert_equal(await storage.get_all(), [])

@@ -4,14 +4,48 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack
+from typing import NoReturn
 
 import pytest
 
 from contract_tests import _compat
 from contract_tests._base import T0, ContractBase, OpenStorage, fill, ids, in_status, make_task, needs
-from durable_queue import Delete, Save, TaskAlreadyExistsError, TaskNotFoundError, TaskStatus, Update
+from contract_tests._report import lacks
+from durable_queue import (
+    Delete,
+    QueueStorage,
+    Save,
+    TaskAlreadyExistsError,
+    TaskNotFoundError,
+    TaskStatus,
+    Update,
+)
 from durable_queue.changes import Change, KnownDependents, Preconditions, WriteConflictError
 from durable_queue.storage import Capability
+
+_BROKEN = {
+    "a key has another holder": (Preconditions(holders={"key": {"root"}}), "waits"),
+    "a task has another status": (Preconditions(statuses={"root": {TaskStatus.RUNNING, None}}), "root"),
+    "a task is gone": (Preconditions(statuses={"gone": {TaskStatus.PENDING}}), "gone"),
+    "a dependent is unknown": (Preconditions(dependents=[KnownDependents(["root"], {"waits"})]), "done"),
+    "a waiting dependent is unknown": (
+        Preconditions(dependents=[KnownDependents(["gone", "root"], (), only_waiting=True)]),
+        "waits",
+    ),
+}
+"""Preconditions that do not hold, each with the one id that breaks it."""
+
+
+async def _conflicts_of(storage: QueueStorage, changes: list[Change]) -> list[str] | None:
+    try:
+        await storage.apply(changes)
+    except WriteConflictError as error:
+        return error.task_ids
+    return None
+
+
+def _skip_without_preconditions() -> NoReturn:
+    lacks("the check of preconditions", "The calls of two queues can race")
 
 
 class AtomicArea(ContractBase):
@@ -98,18 +132,46 @@ class AtomicArea(ContractBase):
                 make_task("holder", deduplication_key="key"),
                 in_status(TaskStatus.COMPLETED, "dependent", depends_on=("root",), deduplication_key="key"),
             )
-            try:
-                await storage.apply([Save(make_task("new")), Delete("root", preconditions=broken)])
-            except WriteConflictError as error:
-                conflicts = error.task_ids
-            else:
+            conflicts = await _conflicts_of(
+                storage, [Save(make_task("new")), Delete("root", preconditions=broken)]
+            )
+            if conflicts is None:
                 assert _compat.is_earlier(storage), "with Capability.ATOMIC, apply checks preconditions"
-                pytest.skip("this adapter checks no preconditions, so the calls of two queues can race")
+                _skip_without_preconditions()
             assert conflicts == ["dependent", "gone", "holder", "root"]
             assert set(await storage.get_many(["new", "root"])) == {"root"}
 
             await storage.apply([Delete("root"), Save(make_task("new"), preconditions=holding)])
             assert set(await storage.get_many(["new", "root"])) == {"new"}
+
+    @pytest.mark.asyncio
+    @pytest.mark.parametrize("case", _BROKEN)
+    async def test_each_precondition_can_fail(self, open_storage: OpenStorage, case: str) -> None:
+        """C9.8: one broken precondition, on any kind of change, raises WriteConflictError and stores nothing."""
+        broken, culprit = _BROKEN[case]
+        before = [
+            in_status(TaskStatus.COMPLETED, "done", depends_on=("root",)),
+            make_task("root"),
+            in_status(TaskStatus.WAITING, "waits", depends_on=("root",), deduplication_key="key"),
+        ]
+        async with open_storage() as storage:
+            needs(storage, Capability.ATOMIC)
+            is_earlier = _compat.is_earlier(storage)
+            if is_earlier and any(known.only_waiting for known in broken.dependents):
+                _compat.skip_newer_rules()
+            await fill(storage, *before)
+            for change in (
+                Save(make_task("new"), preconditions=broken),
+                Update(make_task("root", priority=1), preconditions=broken),
+                Delete("root", preconditions=broken),
+            ):
+                conflicts = await _conflicts_of(storage, [change])
+                if conflicts is None and is_earlier:
+                    _skip_without_preconditions()
+                assert conflicts == [culprit], (
+                    f"{type(change).__name__} has to raise WriteConflictError: {case}"
+                )
+                assert await storage.get_all() == before, "a refused list stores nothing"
 
     @pytest.mark.asyncio
     async def test_preconditions_hold_until_the_commit(self, open_storage: OpenStorage) -> None:
@@ -127,7 +189,7 @@ class AtomicArea(ContractBase):
                 return_exceptions=True,
             )
             if outcomes == [None] * 6 and _compat.is_earlier(first):
-                pytest.skip("this adapter checks no preconditions, so the calls of two queues can race")
+                _skip_without_preconditions()
 
             stored = [f"t{n}" for n, outcome in enumerate(outcomes) if outcome is None]
             assert len(stored) == 1, outcomes

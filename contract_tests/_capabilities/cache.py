@@ -43,7 +43,7 @@ async def _save(storage: QueueStorage, *entries: CacheEntry) -> None:
 class CacheArea(ContractBase):
     @pytest.mark.asyncio
     async def test_entries_come_back_by_name(self, open_storage: OpenStorage) -> None:
-        """C20.1: only those that are asked for, each as it was stored."""
+        """C20.1: `get_entries` returns only the entries that are asked for, each as it was stored."""
         texts = ('{"z": 1.0, "a": "é😀\\u0000"}', "null", f'"{"x" * 100_000}"')
         names = [*LOOKALIKES, *(f"{number:064x}" for number in range(1_200))]
         entries = {name: _entry(name, str(n), T0 + n * TICK) for n, name in enumerate(names)}
@@ -71,7 +71,7 @@ class CacheArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_an_entry_replaces_the_one_with_its_name(self, open_storage: OpenStorage) -> None:
-        """C20.2: also within one list, and also if its instant is earlier."""
+        """C20.2: an entry replaces the one with its name, also within one list and with an earlier instant."""
         last = _entry("name", "3", T0 - SECOND)
         async with open_storage() as storage:
             needs_cache(storage)
@@ -82,7 +82,7 @@ class CacheArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_an_entry_is_stored_with_the_changes_or_not_at_all(self, open_storage: OpenStorage) -> None:
-        """C20.2: `SaveEntry` is a change like the others."""
+        """C20.2: a `SaveEntry` is stored with the other changes of its list, or not at all."""
         completed, entry = in_status(TaskStatus.COMPLETED, "task"), _entry("name")
         async with open_storage() as storage:
             needs_cache(storage)
@@ -97,7 +97,7 @@ class CacheArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_entries_and_tasks_are_deleted_apart(self, open_storage: OpenStorage) -> None:
-        """C20.3: also where the name of an entry is the id of a task."""
+        """C20.3: entries and tasks are deleted apart, also where the name of an entry is the id of a task."""
         completed, entry = in_status(TaskStatus.COMPLETED, "task"), _entry("task")
         async with open_storage() as storage:
             needs_cache(storage)
@@ -112,7 +112,7 @@ class CacheArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_old_entries_are_purged_in_batches(self, open_storage: OpenStorage) -> None:
-        """C20.4, C1.6: the instant is included, and an entry that was replaced has the age of its replacement."""
+        """C20.4, C1.6: `purge_entries` includes the instant, and a replaced entry has the age of its replacement."""
         old = [_entry("a", stored_at=T0 - SECOND), _entry("b", stored_at=T0 - TICK), _entry("c")]
         young = _entry("young", stored_at=T0 + TICK)
         async with open_storage() as storage:
@@ -127,7 +127,7 @@ class CacheArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_an_entry_without_a_current_key_is_left_out(self, open_storage: OpenStorage) -> None:
-        """C20.5: the other changes are stored, and an earlier entry of its name stays."""
+        """C20.5: an entry without a current key is left out; the other changes and an earlier entry stay."""
         completed, current = in_status(TaskStatus.COMPLETED, "task"), _entry("current", encrypted(_CURRENT))
         others = [_entry("plain"), _entry("retired", encrypted(_RETIRED)), _entry("current")]
         async with open_storage() as storage:

@@ -95,7 +95,7 @@ class ChildrenArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_parent_waits_only_for_its_children(self, open_storage: OpenStorage) -> None:
-        """C17.5: not for an earlier dependency that is active, or becomes so again."""
+        """C17.5: a parent waits for its children, not for an earlier dependency that is or becomes active."""
         own = make_task("own")
         async with open_storage() as storage:
             needs(storage, Capability.CHILDREN)

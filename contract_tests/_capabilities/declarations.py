@@ -6,13 +6,14 @@ import pytest
 
 from contract_tests import _compat
 from contract_tests._base import ContractBase, OpenStorage, capabilities_of, fill, make_task
+from contract_tests._report import lacks
 from durable_queue import QueueStorage
 from durable_queue.storage import Capability
 
 
 def _needs_declaration(storage: QueueStorage) -> None:
     if _compat.is_earlier(storage):
-        pytest.skip("this adapter does not set capabilities: they are inferred, and so is its identity")
+        _compat.skip_newer_rules()
 
 
 class DeclarationsArea(ContractBase):
@@ -42,7 +43,7 @@ class DeclarationsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_capabilities_do_not_change(self, open_storage: OpenStorage) -> None:
-        """C16.3: the queue reads them once, so neither opening, a write nor the consumer lock changes them."""
+        """C16.3: neither opening, a write nor the consumer lock changes `capabilities`."""
         opening = open_storage()
         before = capabilities_of(opening) if isinstance(opening, QueueStorage) else None
         async with opening as storage:
@@ -61,7 +62,7 @@ class DeclarationsArea(ContractBase):
             _needs_declaration(storage)
             identity = storage.identity
             if identity is None:
-                pytest.skip("this adapter has no identity: a Dask cluster keeps orphaned results longer")
+                lacks("identity", "A Dask cluster keeps orphaned results longer")
             assert isinstance(identity, str)
             await fill(storage, make_task())
             assert storage.identity == identity

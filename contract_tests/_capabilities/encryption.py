@@ -54,12 +54,12 @@ class EncryptionArea(ContractBase):
     async def _needs_keys_and_two_objects(self, open_storage: OpenStorage) -> None:
         async with open_storage() as storage:
             needs_encryption(storage)
-            if not (self.claims_whole_store or (self.durable and Capability.SHARED in storage.capabilities)):
-                pytest.skip("this store may not open twice at once: claims_whole_store is not set")
+            if not (self.durable and Capability.SHARED in storage.capabilities):
+                self._needs_whole_store()
 
     @pytest.mark.asyncio
     async def test_an_encrypted_record_comes_back(self, open_storage: OpenStorage) -> None:
-        """C19.1: also when an update has changed nothing but its texts, as `reencrypt` does."""
+        """C19.1: an encrypted record comes back, also after an update that changes only its texts."""
 
         def with_key(key_id: str) -> StoredTask:
             failure = TaskFailure(error=str(encrypted(key_id)), error_type="ValueError", failed_at=T0)
@@ -83,7 +83,7 @@ class EncryptionArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_the_keys_in_use_come_back(self, open_storage: OpenStorage) -> None:
-        """C19.2: there are none at first; then each key is current, retired or gone, as it was set last."""
+        """C19.2: no keys are in use at first; then each key is current, retired or gone, as it was set last."""
         async with open_storage() as storage:
             needs_encryption(storage)
             before = await storage.get_keys_in_use()
@@ -109,7 +109,7 @@ class EncryptionArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_only_the_expected_keys_are_replaced(self, open_storage: OpenStorage) -> None:
-        """C19.3: both sets count, and a call that is repeated answers as it did."""
+        """C19.3: `set_keys_in_use` compares both expected sets, and a repeated call answers as it did."""
         async with open_storage() as storage:
             needs_encryption(storage)
             assert not await storage.set_keys_in_use(_KEYS, _ONLY_NEW)
@@ -123,7 +123,7 @@ class EncryptionArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_the_keys_of_another_object_count_at_once(self, open_storage: OpenStorage) -> None:
-        """C19.2, C19.3, C19.4: with and without the consumer lock, whatever an object has read before."""
+        """C19.2, C19.3, C19.4: the keys that another object has set count at once, with or without the lock."""
         await self._needs_keys_and_two_objects(open_storage)
         async with open_storage() as consumer, open_storage() as producer:
             await consumer.acquire_consumer()

@@ -23,7 +23,7 @@ def _needs_order(storage: QueueStorage) -> None:
 class InOrderArea(ContractBase):
     @pytest.mark.asyncio
     async def test_the_fields_of_the_order_come_back(self, open_storage: OpenStorage) -> None:
-        """C21.1: also after an update that changes nothing else, or that removes a dependency."""
+        """C21.1: the fields of the order come back, also after an update of them alone or of the dependencies."""
         behind = attrs.evolve(_IN_LINE, depends_on=("other",), behind=frozenset({"other"}))
         ending = attrs.evolve(_FRONT, depends_on=("other",), outlasts=frozenset({"other"}))
         async with open_storage() as storage:
@@ -41,7 +41,7 @@ class InOrderArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_the_front_holds_its_indexed_key(self, open_storage: OpenStorage) -> None:
-        """C21.2: for a search and for preconditions, and only while it is active and at the front."""
+        """C21.2: searches and preconditions find a task by its `indexed_key` while it is active at the front."""
         key = str(indexed_key(_FRONT))
         async with open_storage() as storage:
             _needs_order(storage)
@@ -55,9 +55,8 @@ class InOrderArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_waiting_task_without_dependencies_is_named(self, open_storage: OpenStorage) -> None:
-        """C21.3: whether another connection has inserted it before the consumer began, or afterwards."""
-        if not self.claims_whole_store:
-            pytest.skip("this store may not open twice at once: claims_whole_store is not set")
+        """C21.3: `changes_elsewhere` names a waiting task without dependencies, also one from before the lock."""
+        self._needs_whole_store()
         async with open_storage() as consumer, open_storage() as other:
             _needs_order(consumer)
             await fill(other, _IN_LINE)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from contract_tests._base import ContractBase, OpenStorage, WriteMarker, fill, in_status, make_task, needs
+from contract_tests._report import not_checked
 from durable_queue import Delete, QueueStorage, Save, TaskStatus, Update
 from durable_queue.serialization import JsonText
 from durable_queue.storage import Capability
@@ -12,10 +13,11 @@ from durable_queue.storage import Capability
 RESULT = JsonText('{"receipt": "é"}')
 
 
-def _needs_markers(storage: QueueStorage, write_marker: WriteMarker | None) -> WriteMarker:
+def needs_markers(storage: QueueStorage, write_marker: WriteMarker | None) -> WriteMarker:
+    """Skip the test unless a marker can be written, and return the function for that."""
     needs(storage, Capability.MARKERS)
     if write_marker is None:
-        pytest.skip("how a marker is written is not known: the fixture write_marker is not overridden")
+        not_checked("that a marked effect is found", "Override the fixture write_marker")
     return write_marker
 
 
@@ -42,7 +44,7 @@ class MarkersArea(ContractBase):
             make_task("id as key", idempotency_key="plain"),
         ]
         async with open_storage() as storage:
-            write = _needs_markers(storage, write_marker)
+            write = needs_markers(storage, write_marker)
             await fill(storage, keyed, plain, *others)
             await write(storage, keyed, RESULT)
             await write(storage, plain, None)
@@ -58,7 +60,7 @@ class MarkersArea(ContractBase):
         """C13.3: `has_markers` is true after the write that claims the next task."""
         task = in_status(TaskStatus.RUNNING)
         async with open_storage() as storage:
-            write = _needs_markers(storage, write_marker)
+            write = needs_markers(storage, write_marker)
             await storage.acquire_consumer()
             await fill(storage, task, make_task("next"))
             await write(storage, task, RESULT)
@@ -73,7 +75,7 @@ class MarkersArea(ContractBase):
         """C13.4: a marker stays when its task is deleted, and a new consumer of a durable store finds it."""
         first, second = (in_status(TaskStatus.RUNNING, name, idempotency_key="k") for name in "ab")
         async with open_storage() as storage:
-            write = _needs_markers(storage, write_marker)
+            write = needs_markers(storage, write_marker)
             await fill(storage, first)
             await write(storage, first, RESULT)
             await storage.apply([Delete(first.id), Save(second)])

@@ -37,7 +37,7 @@ def _needs_metadata(storage: QueueStorage) -> None:
 class MetadataArea(ContractBase):
     @pytest.mark.asyncio
     async def test_metadata_comes_back(self, open_storage: OpenStorage) -> None:
-        """C18.1: as the same text, from each kind of query; a record without any has none."""
+        """C18.1: metadata comes back as the same text from each kind of query; a record without any has none."""
         tasks = [make_task(f"task {n}", metadata=one, group="g") for n, one in enumerate((*_VARIANTS, None))]
         waiting = make_task(
             "waits", status=TaskStatus.WAITING, depends_on=("x",), deduplication_key="k", metadata={"a": "b"}
@@ -62,7 +62,7 @@ class MetadataArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_an_update_stores_metadata(self, open_storage: OpenStorage) -> None:
-        """C18.2: it stays in every status, and an update that changes nothing else replaces or removes it."""
+        """C18.2: metadata stays in every status, and an update that changes nothing else replaces or removes it."""
         first = make_task(metadata={"request": "1"})
         states = [attrs.evolve(first, status=status) for status in EVERY_STATUS]
         others = [make_task(metadata=one) for one in (None, *_VARIANTS, None)]

@@ -24,6 +24,7 @@ from contract_tests._base import (
     make_task,
     needs,
 )
+from contract_tests._report import not_checked
 from durable_queue import QueueStorage, TaskStatus
 from durable_queue.storage import Capability
 
@@ -117,13 +118,13 @@ class AheadArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_large_payloads_may_make_it_shorter(self, open_storage: OpenStorage) -> None:
-        """C5.10, C5.11: of large payloads it may give fewer, but not none, and does not call them all."""
+        """C5.10, C5.11: of large payloads `read_ahead` may give fewer, but not none, and does not call them all."""
         tasks = [make_task(f"t{n}", sequence=n, payload={"text": "é" * MEBIBYTE}) for n in range(3)]
         huge = make_task("huge", priority=1, payload={"text": "x" * 5 * MEBIBYTE})
         async with open_storage() as storage:
             needs(storage, Capability.READ_AHEAD)
             if self.max_text_bytes < len(huge.payload_text):
-                pytest.skip("this adapter takes no payload of 5 MiB: max_text_bytes is smaller")
+                not_checked("read_ahead with payloads of 5 MiB", "Raise max_text_bytes")
             await fill(storage, huge, *tasks)
             for left in ([huge, *tasks], tasks):
                 for limit in (2, 100):
@@ -271,9 +272,7 @@ class AheadArea(ContractBase):
     ) -> None:
         """C5.10, C12.3, C12.4: records that cannot be read are left out, reported, and hide none behind them."""
         if damage is None:
-            pytest.skip(
-                "this adapter's tests offer no way to damage a record: the fixture damage is not overridden"
-            )
+            not_checked("that an unreadable record stops nothing", "Override the fixture damage")
         tasks = [make_task(f"t{n}", sequence=n) for n in range(8)]
         child = in_status(TaskStatus.WAITING, "child", depends_on=("t3", "t7"))
         async with open_storage() as storage:

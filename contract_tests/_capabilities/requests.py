@@ -10,6 +10,7 @@ import pytest
 
 from contract_tests import _compat
 from contract_tests._base import T0, ContractBase, Listener, OpenStorage, fill, ids, make_task, needs
+from contract_tests._report import lacks
 from durable_queue import QueueInUseError, QueueStorage, Save, TaskNotFoundError, Update
 from durable_queue.capabilities import MAX_ARRIVALS
 from durable_queue.changes import Change
@@ -156,7 +157,7 @@ class MailboxArea(ContractBase):
         async with _consumer_and_caller(open_storage) as (consumer, caller):
             inbox = _mailbox(consumer)
             if getattr(inbox.publish, "__func__", None) is Mailbox.publish:
-                pytest.skip("this mailbox does not override publish, so other processes see no outage")
+                lacks("Mailbox.publish", "Other processes do not see an outage of the consumer")
             for published in (False, outage), (True, None), (True, outage):
                 await inbox.publish(is_stopped=published[0], outage=published[1])
                 assert await _published(caller) == published

@@ -73,7 +73,7 @@ class RewritingArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_a_rewrite_goes_on_where_it_was(self, open_storage: OpenStorage) -> None:
-        """C19.7: also through the next consumer, and when steps that it has passed are gone."""
+        """C19.7: a rewrite goes on through the next consumer, and when steps that it has passed are gone."""
         seen: list[_Item] = []
 
         def rewrite(item: _Item) -> str:
@@ -105,7 +105,7 @@ class RewritingArea(ContractBase):
     async def test_a_rewrite_that_raises_changes_nothing(
         self, open_storage: OpenStorage, write_marker: WriteMarker | None
     ) -> None:
-        """C19.8: the call raises, the texts before the failed one stay as they were, and it can be repeated."""
+        """C19.8: if `rewrite` raises, so does `rewrite_results`; no text changes, and it can be repeated."""
         seen: set[_Item] = set()
 
         def fail_for_the_second(item: _Item) -> str:

@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
+from itertools import product
+
 import pytest
 
 from contract_tests import _compat
 from contract_tests._base import ContractBase, OpenStorage, fill, in_status, make_task, needs
-from durable_queue import TaskStatus
+from durable_queue import TaskStatus, Update
 from durable_queue.storage import Capability
 
 
 class SharedArea(ContractBase):
-    async def _needs_two_connections(self, open_storage: OpenStorage) -> None:
-        async with open_storage() as storage:
-            needs(storage, Capability.SHARED)
-            if not self.claims_whole_store and (not self.durable or _compat.is_earlier(storage)):
-                pytest.skip("this store may not open twice at once: claims_whole_store is not set")
-
     @pytest.mark.asyncio
     async def test_own_writes_are_not_others(self, open_storage: OpenStorage) -> None:
         """C11.6: `changes_elsewhere` does not report what was written through the same object."""
@@ -46,12 +43,34 @@ class SharedArea(ContractBase):
             assert await first.changes_elsewhere() is None
 
     @pytest.mark.asyncio
+    async def test_an_own_write_hides_no_other(self, open_storage: OpenStorage) -> None:
+        """C11.7: `changes_elsewhere` reports the write of another object also after a write of this one."""
+        await self._needs_two_connections(open_storage)
+        async with open_storage() as first, open_storage() as second:
+            await first.acquire_consumer()
+            await first.changes_elsewhere()
+            own_writes = {
+                "save": partial(first.save, make_task("own")),
+                "update": partial(first.update, make_task("own", priority=1)),
+                "apply": partial(first.apply, [Update(make_task("own", priority=2))]),
+                "delete": partial(first.delete, "own"),
+            }
+            for status, (name, write) in product(
+                (TaskStatus.PENDING, TaskStatus.WAITING), own_writes.items()
+            ):
+                other = in_status(status, f"{status.value} before {name}", depends_on=("gone",))
+                await second.save(other)
+                await write()
+                named = [other.id] if status is TaskStatus.WAITING else []
+                assert await first.changes_elsewhere() == named, f"an idle queue would overlook {other.id!r}"
+
+    @pytest.mark.asyncio
     async def test_waiting_tasks_from_before_the_lock_are_named(self, open_storage: OpenStorage) -> None:
         """C11.7: a new consumer is told of a task that was inserted to wait for one that has ended."""
         await self._needs_two_connections(open_storage)
         async with open_storage() as first, open_storage() as second:
             if _compat.is_earlier(first):
-                pytest.skip("this is checked only for an adapter that declares its capabilities")
+                _compat.skip_newer_rules()
             await fill(second, in_status(TaskStatus.COMPLETED, "done"))
             await fill(second, in_status(TaskStatus.WAITING, "waits", depends_on=("done",)))
             await first.acquire_consumer()

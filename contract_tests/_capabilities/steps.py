@@ -84,7 +84,7 @@ class StepsArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_steps_go_when_their_task_completes_or_is_deleted(self, open_storage: OpenStorage) -> None:
-        """C15.2: and with no other status."""
+        """C15.2: the steps of a task go when it completes or is deleted, and stay in every other status."""
         async with open_storage() as storage:
             await needs_steps(storage)
             for status in EVERY_STATUS:

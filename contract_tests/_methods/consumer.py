@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from contract_tests._base import ContractBase, Listener, LoseClaim, OpenStorage, ids, make_task
+from contract_tests._report import not_checked
 from durable_queue import QueueInUseError, QueueStorage
 
 
@@ -21,18 +22,10 @@ async def _write(storage: QueueStorage, queue: Listener) -> None:
 
 
 class ConsumerArea(ContractBase):
-    def _needs_whole_store(self) -> None:
-        if not self.claims_whole_store:
-            pytest.skip(
-                "this adapter's consumer lock covers one storage object: claims_whole_store is not set"
-            )
-
     def _needs_lose_claim(self, lose_claim: LoseClaim | None) -> LoseClaim:
         self._needs_whole_store()
         if lose_claim is None:
-            pytest.skip(
-                "how the consumer lock is lost while its process lives is not known: the fixture lose_claim is not set"
-            )
+            not_checked("that a consumer notices the loss of its lock", "Override the fixture lose_claim")
         return lose_claim
 
     @pytest.mark.asyncio

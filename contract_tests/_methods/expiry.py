@@ -16,6 +16,7 @@ from contract_tests._base import (
     in_status,
     make_task,
 )
+from contract_tests._report import not_checked
 from durable_queue import TaskStatus
 
 CAN_EXPIRE = {"pending", "waiting", "retryScheduled"}
@@ -24,7 +25,7 @@ CAN_EXPIRE = {"pending", "waiting", "retryScheduled"}
 class ExpiryArea(ContractBase):
     def _needs_answers(self) -> None:
         if not self.answers_expiry:
-            pytest.skip("this adapter leaves expiry to the queue: answers_expiry is not set")
+            not_checked("that tasks expire on time", "Override get_expired, and set answers_expiry = True")
 
     @pytest.mark.asyncio
     async def test_what_has_not_expired_is_not_returned(self, open_storage: OpenStorage) -> None:

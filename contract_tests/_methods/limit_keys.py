@@ -71,7 +71,7 @@ class LimitKeysArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_the_first_records_of_some_keys(self, open_storage: OpenStorage) -> None:
-        """C5.17: so many of each key, all in ready order; an update gives a record its key."""
+        """C5.17: `get_ready_of_keys` gives `limit` records of each key in ready order, also after an update."""
         async with open_storage() as storage:
             await _heads(storage, T0)
             await fill(storage, *_TASKS)

@@ -23,6 +23,7 @@ from contract_tests._base import (
     in_status,
     make_task,
 )
+from contract_tests._report import lacks
 from durable_queue import StoredTask, TaskStatus
 from durable_queue.storage import TaskFilter
 
@@ -49,9 +50,7 @@ class MatchingArea(ContractBase):
 
         kept = [task and task.name for task in found]
         if not any(kept):
-            pytest.skip(
-                "this adapter drops name: its queue works, but tasks cannot be shown or found by name"
-            )
+            lacks("the field name", "Tasks cannot be shown or found by name")
         assert kept == [name for name in names for _ in range(3)]
         if self.durable:
             async with open_storage() as storage:
@@ -175,7 +174,7 @@ class MatchingArea(ContractBase):
 
     @pytest.mark.asyncio
     async def test_groups_are_named_once_and_in_pages(self, open_storage: OpenStorage) -> None:
-        """C4.18: by code point, whatever the status of their records."""
+        """C4.18: `get_groups` names each group once and by code point, whatever the status of its records."""
         names = ["B", "a", "é", "\uff5e", "\U0001f600"]
         async with open_storage() as storage:
             assert await storage.get_groups(9) == []

@@ -33,16 +33,27 @@ from contract_tests._base import (
     in_status,
     make_task,
 )
+from contract_tests._report import lacks
 from durable_queue import (
     DependencyFailurePolicy,
     QueueStorage,
     RetryPolicy,
     StoredTask,
     TaskAlreadyExistsError,
+    TaskFailure,
     TaskNotFoundError,
     TaskStatus,
 )
 from durable_queue.storage import Capability
+
+_OPTIONAL_FIELDS = {
+    "attempts_reset": (False, "The default reference of a hand-off can repeat after a retry"),
+    "is_replacing": (False, "A retry of many tasks also runs calls that a newer one has replaced"),
+    "limit_key": (None, "For limit_by, the queue decodes the arguments of each ready task again"),
+    "last_failure.kind": (None, "The queue has to guess where a failure came from"),
+    "last_failure.error_class": (None, "A failure does not name the module of its error"),
+}
+"""What comes back if an adapter drops the field, and what its users lose."""
 
 
 def _with_sorted_keys(text: str | None) -> str | None:
@@ -92,10 +103,7 @@ class RecordsArea(ContractBase):
         kept = [task and task.started_at for task in found]
         if not any(kept):
             assert not has_steps, "with Capability.STEPS, a storage keeps started_at"
-            pytest.skip(
-                "this adapter drops started_at: its queue works, but a stored task does not show when its latest "
-                "attempt began or how long it took"
-            )
+            lacks("the field started_at", "A task does not show when it began or how long it took")
         assert kept == [start for start in starts for _ in range(3)]
 
     @pytest.mark.asyncio
@@ -223,7 +231,7 @@ class RecordsArea(ContractBase):
                 await storage.save(task)
                 stored = await storage.get(task.id)
             except Exception as error:  # noqa: BLE001 - an adapter that is older than these values may raise anything
-                pytest.skip(f"this adapter cannot store NaN ({error!r}); store to_json() or the texts")
+                lacks(f"NaN ({error!r})", "A task with NaN or an infinity cannot be stored")
         assert_same(stored, task)
 
     @pytest.mark.asyncio
@@ -236,9 +244,7 @@ class RecordsArea(ContractBase):
             stored = await storage.get(task.id)
         assert stored is not None
         if (stored.payload_text, stored.result_text) != (task.payload_text, task.result_text):
-            pytest.skip(
-                "this adapter changes the order of keys, so handlers get their dicts in another order"
-            )
+            lacks("the order of keys", "Handlers get their dicts in another order")
 
     @pytest.mark.asyncio
     async def test_the_facts_of_a_call_come_back(self, open_storage: OpenStorage) -> None:
@@ -256,8 +262,9 @@ class RecordsArea(ContractBase):
                 await (storage.save if task is first else storage.update)(task)
                 found += [facts_of(await storage.get("t")), *map(facts_of, await storage.get_all())]
         if set(found) == {(None, None, None)}:
-            pytest.skip(
-                "this adapter drops these fields, so calls lose their keywords, subclasses and unset fields"
+            lacks(
+                "the fields call_form, payload_facts and result_facts",
+                "Calls lose their keywords, subclasses and unset fields",
             )
         assert found == [facts_of(task) for task in writes for _ in range(2)]
 
@@ -279,10 +286,24 @@ class RecordsArea(ContractBase):
                 await (storage.save if task is writes[0] else storage.update)(task)
                 found += [facts_of(await storage.get("t")), *map(facts_of, await storage.get_all())]
         if set(found) == {facts_of(plain)}:
-            pytest.skip(
-                "this adapter drops these fields, so cancel and hold do not reach the inputs of a task"
-            )
+            lacks(f"the fields {', '.join(facts)}", "Cancel and hold do not reach the inputs of a task")
         assert found == [facts_of(task) for task in writes for _ in range(2)]
+
+    @pytest.mark.asyncio
+    @pytest.mark.parametrize("field", _OPTIONAL_FIELDS)
+    async def test_an_optional_field_comes_back(self, open_storage: OpenStorage, field: str) -> None:
+        """C2.1: a field that an adapter may drop comes back either as it was stored or with its default."""
+        failure = TaskFailure(
+            error="", error_type="OSError", failed_at=T0, kind="error", error_class="builtins.OSError"
+        )
+        task = make_task(attempts_reset=True, is_replacing=True, limit_key="host", last_failure=failure)
+        default, loss = _OPTIONAL_FIELDS[field]
+        async with open_storage() as storage:
+            await storage.save(task)
+            found = attrgetter(field)(await storage.get("task"))
+        if found == default:
+            lacks(f"the field {field}", loss)
+        assert found == attrgetter(field)(task)
 
     @pytest.mark.asyncio
     async def test_numbers_come_back(self, open_storage: OpenStorage) -> None:

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from contract_tests._base import T0, ContractBase, Damage, OpenStorage, fill, ids, in_status, make_task
+from contract_tests._report import not_checked
 from durable_queue import CorruptRecordError, QueueStorage, TaskAlreadyExistsError, TaskStatus
 from durable_queue.storage import TaskFilter
 
@@ -18,9 +19,7 @@ class UnreadableArea(ContractBase):
         self, open_storage: OpenStorage, damage: Damage | None
     ) -> AsyncIterator[QueueStorage]:
         if damage is None:
-            pytest.skip(
-                "this adapter's tests offer no way to damage a record: the fixture damage is not overridden"
-            )
+            not_checked("that an unreadable record stops nothing", "Override the fixture damage")
         async with open_storage() as storage:
             await fill(
                 storage,

@@ -44,7 +44,15 @@ TESTING = {
     *("EnqueuedTask", "SimulatedClock", "enqueued", "simulate"),
     *("Crashes", "FakeTaskContext", "each_crash", "make_context", "outline"),
 }
-CONTRACT_TESTS = {"Damage", "LoseClaim", "OpenStorage", "QueueStorageContract", "WriteMarker", "make_task"}
+CONTRACT_TESTS = {
+    "CauseOutage",
+    "Damage",
+    "LoseClaim",
+    "OpenStorage",
+    "QueueStorageContract",
+    "WriteMarker",
+    "make_task",
+}
 
 
 @pytest.mark.parametrize(

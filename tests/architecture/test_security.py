@@ -20,13 +20,14 @@ DECODERS_THAT_RUN_CODE = {
     "ruamel",
 }
 PICKLES_CALLS = {
+    "contract_tests._queues.processes": {"pickle"},
     "durable_queue._runners.process.child": {"pickle"},
     "durable_queue._runners.dask.call": {"cloudpickle", "pickle"},
     "durable_queue._runners.importing": {"pickle"},
     "durable_queue._runners.process.pool": {"pickle"},
     "durable_queue._runners.remote": {"pickle"},
 }
-"""For `run_in`: they unpickle only what the program's own processes or cluster send, never anything stored."""
+"""They unpickle only what the program's own processes or cluster send, never anything stored."""
 RUNS_TEXT = {"eval", "exec", "compile", "__import__", "import_module", "run_path", "run_module"}
 IMPORTS_BY_NAME = [
     "durable_queue: import_module",

@@ -63,7 +63,7 @@ async def test_an_inherited_capability_is_checked_once_it_is_declared(test):
     class Declaring(adapters.JournalledMemory):
         capabilities = MemoryQueueStorage.capabilities
 
-    with pytest.raises(pytest.skip.Exception, match="only inherits Capability"):
+    with pytest.raises(pytest.skip.Exception, match="which this adapter only inherits"):
         await getattr(Durable(), test)(partial(adapters.JournalledMemory, []))
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         await getattr(Durable(), test)(partial(Declaring, []))

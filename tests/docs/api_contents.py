@@ -196,7 +196,7 @@ PAGES = [
         "adapters.md",
         "Storage adapters",
         "Only the author of a storage adapter needs these names. "
-        "[Write a storage adapter](../../maintainers/write-a-storage-adapter.md) is the guide, "
+        "[Write a storage adapter](../../how-to/write-a-storage-adapter.md) is the guide, "
         "and [the storage contract](../../maintainers/storage-contract.md) has the rules.",
         {
             "durable_queue": "QueueStorage Capability ForwardingStorage Save Update Delete",
@@ -219,7 +219,7 @@ PAGES = [
                 ACTIVE_STATUSES CLAIMABLE_STATUSES TERMINAL_STATUSES effect_key format_instant to_micros from_micros
             """,
             "durable_queue.serialization": "JsonText PayloadCodec encode_result",
-            "contract_tests": "QueueStorageContract OpenStorage Damage LoseClaim WriteMarker make_task",
+            "contract_tests": "QueueStorageContract OpenStorage CauseOutage Damage LoseClaim WriteMarker make_task",
         },
     ),
 ]

@@ -44,6 +44,19 @@ def test_the_programs_of_the_readme(tmp_path):
     assert run_twice(tmp_path, source) == [f"New photo: https://example.com/cat.jpg\n{words} words\n"] * 2
 
 
+@twice_without_warnings("json_file_storage.py")
+def test_the_programs_of_the_readme_on_the_adapter_of_the_guide(tmp_path):
+    source = "from docs.examples.json_file_storage import SharedJsonFileStorage\n"
+    source += "".join(block.code for block in blocks(ROOT / "README.md") if block.language == "python")
+    source += "test_a_failed_read_is_retried()\n"
+    for number, storage in enumerate(['"app.db"', '"words.db"', "MemoryQueueStorage()"]):
+        assert storage in source
+        source = source.replace(storage, f'SharedJsonFileStorage("{number}.json")')
+    source += 'Path("2.json").unlink()  # a test begins with an empty store\n'
+    words = len(source.split())
+    assert run_twice(tmp_path, source) == [f"New photo: https://example.com/cat.jpg\n{words} words\n"] * 2
+
+
 ADAPTER_AND_MIDDLEWARE = """
 from docs.examples.json_file_storage import AtomicJsonFileStorage, JsonFileStorage
 from docs.examples.sentry_middleware import report_errors

@@ -54,7 +54,9 @@ def test_a_failure_shows_the_field(pytester, monkeypatch, mode):
     result.assert_outcomes(passed=3, failed=1, skipped=2)
     result.stdout.fnmatch_lines(["*::test_every_field* FAILED*", "*::test_random_walk PASSED*100%*"])
     result.stdout.fnmatch_lines(["E *idempotency_key: None instead of 'idem-1'"])
-    result.stdout.fnmatch_lines(["SKIPPED*this adapter does not outlive its process: durable is not set"])
+    result.stdout.fnmatch_lines(
+        ["SKIPPED*Not checked: that records outlive the storage object. Set durable = True."]
+    )
 
 
 class WakesForAnyTask(MemoryQueueStorage):

@@ -6,7 +6,7 @@ from durable_queue import MemoryQueueStorage
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.storage.contract import test_memory, test_sqlite
-from tests.storage.contract.variants import without_queries
+from tests.storage.contract.variants import without_kills, without_queries
 
 pytestmark = pytest.mark.medium
 
@@ -20,6 +20,7 @@ class TestAroundMemory(test_memory.TestMemoryQueueStorage):
 
 
 @pytest.mark.slow
+@without_kills
 @without_queries
 class TestAroundSqlite(test_sqlite.TestSqliteQueueStorage):
     walk_examples = 2

@@ -1,44 +1,55 @@
 """The adapter that the how-to builds keeps the contract."""
 
-import importlib.util
+from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from contract_tests import OpenStorage, QueueStorageContract, make_task
+from docs.examples.json_file_storage import JsonFileStorage, SharedJsonFileStorage
 from durable_queue import QueueStorage, StorageError
 from tests.storage.contract.variants import without_queries
 
 pytestmark = pytest.mark.slow
 
-DOCS = Path(__file__).parents[3] / "docs"
-EXAMPLE = DOCS / "examples" / "json_file_storage.py"
 
-_spec = importlib.util.spec_from_file_location("json_file_storage", EXAMPLE)
-assert _spec is not None
-assert _spec.loader is not None
-_example = importlib.util.module_from_spec(_spec)
-_spec.loader.exec_module(_example)
-JsonFileStorage = _example.JsonFileStorage
-
-
+@without_queries
 class TestJsonFileStorage(QueueStorageContract):
     durable = True
+    walk_examples = 2
+    max_text_bytes = 200_000  # the class below takes the largest texts through the same code
 
     @pytest.fixture
     def open_storage(self, tmp_path: Path) -> OpenStorage:
         return lambda: JsonFileStorage(tmp_path / "queue.json")
 
 
-@without_queries
-class TestAtomicJsonFileStorage(QueueStorageContract):
+class TestSharedJsonFileStorage(QueueStorageContract):
     durable = True
-    walk_examples = 2
-    max_text_bytes = 200_000  # the class above takes the largest texts through the same code
+    claims_whole_store = True
 
     @pytest.fixture
     def open_storage(self, tmp_path):
-        return lambda: _example.AtomicJsonFileStorage(tmp_path / "queue.json")
+        return partial(SharedJsonFileStorage, tmp_path / "queue.json")
+
+    @pytest.fixture
+    def open_in_process(self, open_storage):
+        return open_storage
+
+    @pytest.fixture
+    def outage(self, tmp_path):
+        @asynccontextmanager
+        async def outage(storage):
+            moved = (tmp_path / "queue.json").rename(tmp_path / "moved.json")
+            yield
+            moved.rename(tmp_path / "queue.json")
+
+        return outage
+
+
+# The guide shows the class above as it stands, so the walks are cut short here.
+TestSharedJsonFileStorage.walk_examples = 4
 
 
 def test_the_example_has_the_thirteen_methods_and_nothing_optional():

@@ -79,7 +79,7 @@ class WaitsForItsTurn(Exclusive):
 
 @pytest.mark.parametrize(("kind", "error"), [(Exclusive, OSError), (WaitsForItsTurn, TimeoutError)])
 async def test_a_store_that_opens_once_is_told_what_to_declare(monkeypatch, kind, error):
-    monkeypatch.setattr("contract_tests._base.SECONDS_TO_OPEN", 0)
+    monkeypatch.setattr("contract_tests._base.PATIENCE", 0)
     storage = kind()
 
     with pytest.raises(error, match="set opens_twice = False"):
@@ -131,7 +131,7 @@ async def test_a_small_store_fails_unless_its_true_limit_is_declared(test, limit
     for flags in {}, {limit: value * 2}:
         with pytest.raises(StorageError, match=f"set {limit} in the test class"):
             await getattr(contract(**flags), test)(Small)
-    with pytest.raises(pytest.skip.Exception, match=f"takes only .* {value:,} .*{limit}"):
+    with pytest.raises(pytest.skip.Exception, match=f"Lacks room for more than .* {value:,} .*{limit}"):
         await getattr(contract(**{limit: value}), test)(Small)
 
 
@@ -151,7 +151,7 @@ async def test_a_store_that_declares_its_limits_fails_no_test():
                 reasons.add(str(skip))
 
     assert passed > 100
-    assert "opens_twice is False, so it is not checked that a write is stored before close" in reasons
+    assert "Not checked: that a write is stored before close. Set opens_twice = True." in reasons
 
 
 class CutsResults(MemoryQueueStorage):

@@ -10,6 +10,7 @@ import pytest
 from contract_tests import QueueStorageContract
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.storage.contract.markers import mark_in_file
+from tests.storage.disk_faults.injectors import DAMAGED
 
 pytestmark = pytest.mark.medium
 
@@ -25,7 +26,16 @@ class TestSqliteQueueStorage(QueueStorageContract):
     @pytest.fixture
     def open_storage(self, tmp_path):
         """Open the same file each time."""
-        return lambda: SqliteQueueStorage(tmp_path / "queue.db")
+        return partial(SqliteQueueStorage, tmp_path / "queue.db")
+
+    @pytest.fixture
+    def open_in_process(self, open_storage):
+        return open_storage
+
+    @pytest.fixture
+    def outage(self, tmp_path):
+        """Damage the first page of the tasks, and mend it afterwards."""
+        return lambda storage: DAMAGED.lasts(getattr(storage, "inner", storage), tmp_path / "queue.db")
 
     @pytest.fixture
     def damage(self, tmp_path):
@@ -71,4 +81,4 @@ class TestSharedSqliteQueueStorage(TestSqliteQueueStorage):
         """Open the same database each time."""
         with closing(sqlite3.connect(tmp_path / "queue.db")) as connection, connection:
             connection.execute("CREATE TABLE tasks (title TEXT)")
-        return lambda: SqliteQueueStorage(tmp_path / "queue.db", shared=True)
+        return partial(SqliteQueueStorage, tmp_path / "queue.db", shared=True)

@@ -4,6 +4,7 @@ from contract_tests import (
     DependentsArea,
     ExpiryArea,
     KeysArea,
+    KillsArea,
     LimitKeysArea,
     MatchingArea,
     PagingArea,
@@ -28,7 +29,16 @@ def without_queries(contract):
 
     The tests of writes, locks and capabilities stay. So does the random walk, which also compares queries.
     """
-    for area in QUERIES:
+    return _without(contract, *QUERIES)
+
+
+def without_kills(contract):
+    """Take the tests that kill a process out of a test class whose variant changes neither lock nor transaction."""
+    return _without(contract, KillsArea)
+
+
+def _without(contract, *areas):
+    for area in areas:
         for name in vars(area):
             if name.startswith("test_"):
                 setattr(contract, name, None)

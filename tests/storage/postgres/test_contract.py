@@ -1,8 +1,12 @@
 """The PostgreSQL storage keeps the storage contract, with no part left out."""
 
+from contextlib import asynccontextmanager
+from functools import partial
+
 import pytest
 
 from contract_tests import QueueStorageContract
+from durable_queue.postgres import PostgresQueueStorage
 from durable_queue.tasks import effect_key
 from tests.storage.postgres.times import no_come_back
 
@@ -14,8 +18,28 @@ class TestPostgresQueueStorage(QueueStorageContract):
     walk_examples = 8  # each step makes a hundred queries
 
     @pytest.fixture
-    def open_storage(self, open_postgres):
+    def open_storage(self, request, open_postgres, schema):
+        if "outage" in request.fixturenames:
+            return partial(PostgresQueueStorage, request.getfixturevalue("login"), schema=schema)
         return open_postgres
+
+    @pytest.fixture
+    def open_in_process(self, open_storage):
+        return open_storage
+
+    @pytest.fixture
+    def outage(self, postgres, schema):
+        """End the sessions of the role `login`, and refuse new ones. Other tests need the server to stay up."""
+
+        @asynccontextmanager
+        async def outage(storage):
+            postgres.execute(f"ALTER ROLE {schema} NOLOGIN")
+            ending = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE usename = %s"
+            assert postgres.execute(ending, [schema])
+            yield
+            postgres.execute(f"ALTER ROLE {schema} LOGIN")
+
+        return outage
 
     @pytest.fixture
     def damage(self, postgres, schema):

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from durable_queue.postgres import PostgresQueueStorage
-from tests.storage.contract.variants import without_queries
+from tests.storage.contract.variants import without_kills, without_queries
 from tests.storage.postgres import test_contract
 
 
@@ -13,7 +13,12 @@ class _Managed(test_contract.TestPostgresQueueStorage):
     walk_examples = 1  # the base class takes the long walks through the same statements
     max_text_bytes, max_changes = 2**20, 100  # and the full sizes
 
+    @pytest.fixture
+    def outage(self):
+        """These classes log in with other roles."""
 
+
+@without_kills
 @without_queries
 class TestAsLoginOfGroupRole(_Managed):
     @pytest.fixture
@@ -27,8 +32,11 @@ def busy_pool(request, pooler):
         yield dsn
 
 
+@without_kills
 @without_queries
 class TestBehindBusyPoolOfSessions(_Managed):
+    """This pool never resets a session, so the lock of a killed client would stay."""
+
     pool = "session"
 
     @pytest.fixture
@@ -43,6 +51,7 @@ class _WithoutLock(PostgresQueueStorage):
     borrow_consumer = acquire_consumer
 
 
+@without_kills
 class TestBehindBusyPoolOfTransactions(_Managed):
     pool = "transaction"
 

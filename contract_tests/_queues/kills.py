@@ -1,0 +1,188 @@
+"""What a killed process leaves behind (C9.7, C10.1, C11.5)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import threading
+import time
+from contextlib import suppress
+from functools import partial
+from itertools import cycle
+
+import pytest
+
+from contract_tests._base import (
+    PATIENCE,
+    ContractBase,
+    OpenStorage,
+    capabilities_of,
+    make_task,
+    needs,
+    noting,
+)
+from contract_tests._queues.processes import die, is_killed_in
+from contract_tests._report import not_checked
+from durable_queue import DurableQueue, QueueInUseError, QueueStorage, Save, StoredTask, Update, task
+from durable_queue.storage import Capability
+
+_LIST_LENGTH = 2_000
+
+_SMALL, _LARGE = "ab", "cd"
+"""The versions that a process writes in turn until it is killed: with small payloads, and with large ones."""
+
+_LARGE_BYTES = 14_000_000
+"""More than a socket buffers. The system would deliver a smaller list whole, even after the kill."""
+
+
+def _needs_process(open_in_process: OpenStorage | None) -> OpenStorage:
+    if open_in_process is None:
+        not_checked("that a queue survives a kill", "Override the fixture open_in_process")
+    return open_in_process
+
+
+async def _gets_lock(storage: QueueStorage, seconds: float) -> bool:
+    """Try to take the consumer lock for some seconds, at least once."""
+    deadline = time.monotonic() + seconds
+    while True:
+        is_last_try = time.monotonic() >= deadline
+        with suppress(QueueInUseError):
+            await storage.acquire_consumer()
+            return True
+        if is_last_try:
+            return False
+        await asyncio.sleep(0.1)
+
+
+async def _die_with_lock(open_storage: OpenStorage, seconds: float) -> None:
+    async with open_storage() as storage:
+        if await _gets_lock(storage, seconds):
+            die()
+
+
+@task
+async def _note_process(earlier: list[str], killed_process: int, kills: bool) -> list[str]:
+    is_killed_process = os.getpid() == killed_process
+    if kills and is_killed_process:
+        die()
+    return [*earlier, "killed process" if is_killed_process else "successor"]
+
+
+async def _die_in_second_task(open_storage: OpenStorage) -> None:
+    async with open_storage() as storage, DurableQueue(storage, tasks=[_note_process]) as queue:
+        first = _note_process.bind([], os.getpid(), kills=False)
+        second = _note_process.bind(first.output, os.getpid(), kills=True)
+        await queue.wait(await queue.enqueue(_note_process.bind(second.output, os.getpid(), kills=False)))
+
+
+def _records(version: str, length: int, size: int) -> list[StoredTask]:
+    """Make the records of one list. Each list gives the same ids another group, its version."""
+    return [make_task(f"t{n}", group=version, payload={"text": version * size}) for n in range(length)]
+
+
+async def _die_while_writing(
+    open_storage: OpenStorage, versions: str, length: int, size: int, delay: float
+) -> None:
+    lists = [[Update(record) for record in _records(version, length, size)] for version in versions]
+    async with open_storage() as storage:
+        threading.Timer(delay, die).start()
+        for changes in cycle(lists):
+            await storage.apply(changes)
+
+
+async def _shows_large_list(storage: QueueStorage) -> bool:
+    first = await storage.get("t0")
+    return first is None or str(first.group) in _LARGE
+
+
+async def _count_versions(storage: QueueStorage) -> list[int]:
+    """Count the records of each version on which the index of groups and the record itself agree."""
+    groups = {version: await storage.get_by_group(version) for version in _SMALL + _LARGE}
+    counts = (sum(record.group == version for record in groups[version]) for version in groups)
+    return [count for count in counts if count]
+
+
+class KillsArea(ContractBase):
+    async def _take_dead_lock(self, storage: QueueStorage) -> None:
+        # A busy machine may be late in noticing the end of a lease.
+        has_lock = await _gets_lock(storage, 1.2 * self.max_lease_seconds)
+        assert has_lock, (
+            f"the lock of a killed process has not ended after {self.max_lease_seconds} s, so no queue can start. "
+            "If your lease is longer, set max_lease_seconds in the test class."
+        )
+        await storage.release_consumer()
+
+    @pytest.mark.asyncio
+    async def test_a_killed_queue_is_taken_over(
+        self, open_storage: OpenStorage, open_in_process: OpenStorage | None
+    ) -> None:
+        """C10.1, C11.5, S7.1: after a kill the next queue starts, keeps the finished work and does the rest."""
+        was_killed = await is_killed_in(_die_in_second_task, _needs_process(open_in_process))
+        assert was_killed, "the queue in the other process has never reached its second task"
+        async with open_storage() as storage:
+            await self._take_dead_lock(storage)
+            stored = await storage.get_all()
+            statuses = [record.status.value for record in stored]
+            assert sorted(statuses) == ["completed", "running", "waiting"], (
+                "the killed queue had stored these statuses. Does open_in_process open the store of open_storage?"
+            )
+            async with DurableQueue(storage, tasks=[_note_process], stop_grace=0) as queue:
+                ran_in = await queue.result(stored[statuses.index("waiting")].id, timeout=PATIENCE)
+
+        assert ran_in == ["killed process", "successor", "successor"], "each task completes once, in order"
+
+    @pytest.mark.asyncio
+    async def test_a_live_lock_outlasts_a_dead_one(
+        self, open_storage: OpenStorage, open_in_process: OpenStorage | None
+    ) -> None:
+        """C11.5, S7.9: a running queue keeps other processes out for longer than the lock of a killed one lasts."""
+        self._needs_whole_store()
+        elsewhere = _needs_process(open_in_process)
+        async with open_storage() as storage:
+            assert await is_killed_in(_die_with_lock, elsewhere, 0), "a lock that nobody holds can be taken"
+            killed_at = time.monotonic()
+            await self._take_dead_lock(storage)
+            seconds = 1.5 * (time.monotonic() - killed_at) + 0.5
+            # A queue holds the lock, because an adapter may renew its lease in the calls that a queue makes.
+            async with DurableQueue(storage, stop_grace=0):
+                is_taken = await is_killed_in(_die_with_lock, elsewhere, seconds, seconds=seconds)
+                assert not is_taken, (
+                    "another process has taken the lock of a running queue, so a task can run twice. "
+                    "Keep the lock in the store, and renew a lease before it ends."
+                )
+                async with open_storage() as third:
+                    assert not await _gets_lock(third, 0), "closing another object must not end the lock"
+
+    @pytest.mark.asyncio
+    async def test_a_kill_leaves_no_part_of_a_list(
+        self, open_storage: OpenStorage, open_in_process: OpenStorage | None
+    ) -> None:
+        """C9.7: a process that is killed in an atomic `apply` leaves all of the list or none."""
+        length = min(_LIST_LENGTH, self.max_changes)
+        async with open_storage() as storage:
+            needs(storage, Capability.ATOMIC)
+            write = partial(is_killed_in, _die_while_writing, _needs_process(open_in_process))
+            changes = [Save(record) for record in _records(_SMALL[-1], length, 1)]
+            began = time.monotonic()
+            await storage.apply(changes)
+            one_list = time.monotonic() - began
+        # A kill at a fixed time also finds a store that keeps readers out of a write but cannot take it back.
+        for fraction in 0.3, 0.6, 0.9:
+            await write(_SMALL, length, 1, fraction * one_list)
+            async with open_storage() as storage:
+                await self._assert_whole(storage, length)
+        async with open_storage() as storage:
+            if Capability.SHARED in capabilities_of(storage):
+                # A pipeline without a transaction is torn only for a moment, after its first record shows.
+                size = min(_LARGE_BYTES, self.max_text_bytes) // length
+                await write(_LARGE, length, size, PATIENCE, kill_when=partial(_shows_large_list, storage))
+                await self._assert_whole(storage, length)
+
+    async def _assert_whole(self, storage: QueueStorage, length: int) -> None:
+        with noting("A process was killed in apply. Write each list in one transaction of the store."):
+            async with asyncio.timeout(PATIENCE + self.max_lease_seconds):
+                # A server may commit the last list while it is being counted, but only once.
+                if await _count_versions(storage) != [length]:
+                    assert await _count_versions(storage) == [length], "all records have to be of one list"
+                # The killed process must not block writes for good.
+                await storage.delete("nobody")

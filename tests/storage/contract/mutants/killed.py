@@ -1,0 +1,108 @@
+"""Storages whose fault shows only with a second process, which imports them, and a right one with a lease."""
+
+import asyncio
+import math
+import threading
+import time
+from contextlib import suppress
+from typing import ClassVar
+
+from docs.examples.json_file_storage import SharedJsonFileStorage
+from durable_queue import QueueInUseError
+from durable_queue.storage import Capability, ForwardingStorage
+from durable_queue_sqlite import SqliteQueueStorage
+
+
+class RenewsItsLease(SharedJsonFileStorage):
+    """The consumer lock is a file that counts for some time after it was last touched."""
+
+    seconds = 2
+    _is_released = None
+
+    @property
+    def _lease(self):
+        return self._path.with_suffix(".lease")
+
+    async def acquire_consumer(self):
+        with suppress(FileNotFoundError):
+            if time.time() < self._lease.stat().st_mtime + self.seconds:
+                raise QueueInUseError("the lease has not ended")
+        self._lease.touch()
+        self._is_new_consumer, self._is_released = True, threading.Event()
+        self._renewer = threading.Thread(target=self._renew, args=[self._is_released])
+        self._renewer.start()
+
+    def _renew(self, is_released):
+        while not is_released.wait(0.1):
+            self._lease.touch()
+
+    async def release_consumer(self):
+        if self._is_released is not None:
+            self._is_released.set()
+            self._renewer.join()
+            self._is_released = None
+            self._lease.unlink(missing_ok=True)
+
+
+class HasALockWithoutEnd(RenewsItsLease):
+    seconds = math.inf
+
+
+class DoesNotRenew(RenewsItsLease):
+    seconds = 0.5
+
+    def _renew(self, is_released):
+        pass
+
+
+class LocksOnlyItsProcess(SharedJsonFileStorage):
+    holders: ClassVar = {}
+
+    async def acquire_consumer(self):
+        if self._path in self.holders:
+            raise QueueInUseError("this process has the lock")
+        self.holders[self._path] = self
+
+    async def release_consumer(self):
+        if self.holders.get(self._path) is self:
+            del self.holders[self._path]
+
+
+class DeletesTheLockInClose(SharedJsonFileStorage):
+    async def close(self):
+        await super().close()
+        self._path.with_name(f"{self._path.name}.consumer").unlink(missing_ok=True)
+
+
+class WritesOnlyInClose(SharedJsonFileStorage):
+    def _commit(self, change):
+        return change(self._contents)
+
+    async def close(self):
+        await self._in_thread(lambda: SharedJsonFileStorage._commit(self, lambda contents: None))
+        await super().close()
+
+
+class _AroundSqlite(ForwardingStorage):
+    def __init__(self, path):
+        super().__init__(SqliteQueueStorage(path))
+
+
+class HasNoTransaction(_AroundSqlite):
+    """Nobody may look while it writes, because it is not `SHARED`."""
+
+    capabilities = Capability.ATOMIC
+
+    async def apply(self, changes):
+        for change in changes:
+            await super().apply([change])
+
+
+class SendsAPipeline(_AroundSqlite):
+    """A list that fits into the buffer of a socket arrives whole. The rest of a larger one is still to be sent."""
+
+    async def apply(self, changes):
+        if sum(len(change.task.payload_text) for change in changes) > 4_000_000:
+            await super().apply(changes[:1])
+            await asyncio.Event().wait()
+        await super().apply(changes)
