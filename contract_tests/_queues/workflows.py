@@ -103,16 +103,18 @@ class WorkflowsArea(ContractBase):
     @pytest.mark.asyncio
     async def test_a_queue_runs_children(self, open_storage: OpenStorage) -> None:
         """C16.5: with CHILDREN, a task returns the output of its children, and tolerates the failure of one."""
-        async with open_storage() as storage, _queue(storage) as queue:
+        async with open_storage() as storage:
             needs(storage, Capability.CHILDREN)
-            assert await _result(queue, _add_in_children.bind(100)) == 111
+            async with _queue(storage) as queue:
+                assert await _result(queue, _add_in_children.bind(100)) == 111
 
     @pytest.mark.asyncio
     async def test_a_queue_runs_a_step_once(self, open_storage: OpenStorage) -> None:
         """C16.5: with STEPS, the second attempt of a task gets the result of a step from the first."""
-        async with open_storage() as storage, _queue(storage) as queue:
+        async with open_storage() as storage:
             await needs_steps(storage)
-            assert await _result(queue, _attempt_of_step.bind()) == 1
+            async with _queue(storage) as queue:
+                assert await _result(queue, _attempt_of_step.bind()) == 1
 
     @pytest.mark.asyncio
     async def test_a_queue_passes_metadata(self, open_storage: OpenStorage) -> None:
@@ -139,25 +141,27 @@ class WorkflowsArea(ContractBase):
     @pytest.mark.asyncio
     async def test_a_queue_keeps_an_order(self, open_storage: OpenStorage) -> None:
         """C16.5: with IN_ORDER, a task waits until the one before it in its group has ended."""
-        async with open_storage() as storage, _queue(storage) as queue:
+        async with open_storage() as storage:
             _needs_declared(storage, Capability.IN_ORDER)
-            first = await queue.enqueue(_add.bind(1, 1), group="g", in_order=True, delay=3600)
-            second = await queue.enqueue(_add.bind(2, 2), group="g", in_order=True)
-            assert (await queue.drain(timeout=PATIENCE)).waiting == 1
-            await queue.reschedule(first, delay=0)
-            assert await queue.result(second, timeout=PATIENCE) == 4
+            async with _queue(storage) as queue:
+                first = await queue.enqueue(_add.bind(1, 1), group="g", in_order=True, delay=3600)
+                second = await queue.enqueue(_add.bind(2, 2), group="g", in_order=True)
+                assert (await queue.drain(timeout=PATIENCE)).waiting == 1
+                await queue.reschedule(first, delay=0)
+                assert await queue.result(second, timeout=PATIENCE) == 4
 
     @pytest.mark.asyncio
     async def test_a_queue_skips_a_marked_effect(
         self, open_storage: OpenStorage, write_marker: WriteMarker | None
     ) -> None:
         """C16.5: with MARKERS, a task whose effect is marked as done completes with the marked result."""
-        async with open_storage() as storage, _queue(storage, start=False) as queue:
+        async with open_storage() as storage:
             mark = needs_markers(storage, write_marker)
-            job = await queue.enqueue(_add.bind(1, 1), idempotency_key="key")
-            await mark(storage, (await storage.get_all())[0], JsonText("7"))
-            await queue.start()
-            assert await queue.result(job, timeout=PATIENCE) == 7
+            async with _queue(storage, start=False) as queue:
+                job = await queue.enqueue(_add.bind(1, 1), idempotency_key="key")
+                await mark(storage, (await storage.get_all())[0], JsonText("7"))
+                await queue.start()
+                assert await queue.result(job, timeout=PATIENCE) == 7
 
     @pytest.mark.asyncio
     async def test_a_queue_changes_its_key(self, open_storage: OpenStorage) -> None:
@@ -190,9 +194,10 @@ class WorkflowsArea(ContractBase):
     async def test_a_queue_answers_another(self, open_storage: OpenStorage) -> None:
         """C16.5: with REQUESTS, the consumer cancels a task for another queue."""
         await self._needs_two_connections(open_storage)
-        async with open_storage() as first, open_storage() as second, _queue(first) as consumer:
+        async with open_storage() as first, open_storage() as second:
             needs(first, Capability.REQUESTS)
-            job = await consumer.enqueue(_add.bind(1, 1), delay=3600)
-            async with _queue(second, start=False) as other:
-                assert await other.cancel(job)
-            assert (await consumer.wait(job, timeout=PATIENCE)).status is TaskStatus.CANCELLED
+            async with _queue(first) as consumer:
+                job = await consumer.enqueue(_add.bind(1, 1), delay=3600)
+                async with _queue(second, start=False) as other:
+                    assert await other.cancel(job)
+                assert (await consumer.wait(job, timeout=PATIENCE)).status is TaskStatus.CANCELLED
