@@ -330,10 +330,7 @@ async def _next_ready(
         elif task.status in CLAIMABLE_STATUSES and is_eligible(task, tx.now):
             made_ready.append(task)
     count = limit + min(hidden, MAX_HIDDEN) + len(without)
-    if types is None:
-        stored = await cache.get(tx.now, count, without)
-    else:
-        stored = await cache.get_of_types(tx.now, count, without, types)
+    stored = await cache.get(tx, count, without, types)
     ready = [task for task in stored if task.id not in tx.records and task.id not in without]
     if made_ready:
         ready += [

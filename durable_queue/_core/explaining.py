@@ -212,7 +212,7 @@ async def _reasons_with_position(
         else await _reasons_in_line(tx, task, situation, {})
     )
     if reasons and reasons[0].kind is ReasonKind.SLOTS:
-        ready = await ReadyCache(tx.storage).get(tx.now, MAX_POSITION)
+        ready = await ReadyCache(tx.storage).get(tx, MAX_POSITION, frozenset())
         ids = [other.id for other in ready]
         ahead = ids.index(task.id) if task.id in ids else None
         return [attrs.evolve(reasons[0], ahead=ahead), *reasons[1:]]

@@ -74,8 +74,8 @@ class WaitingLines:
             cause: what it waits for.
             opens_at: when `open_due` opens the line; None if no time does.
         """
-        # A changed record may never be written. A storage that cannot read ahead cannot leave tasks out either.
-        if task.id in tx.records or task.id in self.waiters or not tx.storage.can_read_ahead:
+        # A changed record may never be written.
+        if task.id in tx.records or task.id in self.waiters:
             return False
         waiter = self.waiters[task.id] = Waiter(task.id, task.type, task.limit_key, ready_key(task), cause)
         if task.type not in self._by_type:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
-from collections.abc import Set as AbstractSet
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar, cast
 
@@ -174,18 +173,6 @@ class StorageBoundary(ForwardingStorage):
             return await self.get_many(list(ids))
         except CorruptRecordError:
             return await QueueStorage.get_many(self, ids)
-
-    async def get_ready_beyond(
-        self, now: datetime, limit: int, skipped: AbstractSet[str], types: Collection[str] | None = None
-    ) -> list[StoredTask]:
-        """Return what `get_ready` does, with at least one task that is not among the skipped ids if there is any."""
-        ready = await self.get_ready(now, limit, types=types)
-        may_have_more = not self.can_read_ahead and 0 < len(ready) < limit
-        if may_have_more and all(task.id in skipped for task in ready):
-            # A weak adapter names only its first ready task. The default method finds the others by reading pages.
-            types = types or await self.get_ready_types(now)
-            return await QueueStorage.get_ready(self, now, limit, types=types)
-        return ready
 
     async def all_ready(self, now: datetime, task_type: str) -> AsyncIterator[StoredTask]:
         """Yield every ready task of a type, for a storage that cannot find tasks by their `limit_key`."""

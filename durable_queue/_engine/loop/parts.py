@@ -234,7 +234,7 @@ class Parts(ABC):
         self.ready.leave_out(waiter.id)
 
     def _recall(self, waiter: Waiter) -> None:
-        self.ready.recall(waiter.id)
+        self.ready.recall(waiter)
         self.keyed.recall(waiter)
 
     def _wake_if_started(self) -> None:

@@ -18,6 +18,7 @@ from durable_queue import (
     task,
 )
 from durable_queue._core.waiting_lines import WaitingLines
+from durable_queue.storage import Capability, QueueStorage
 from durable_queue.testing import crash
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.engine.common import MINUTE, RUN, tries
@@ -165,3 +166,25 @@ async def test_waiting_lines_change_no_start(seed):
 
     assert join.called
     assert await starts_of(seed) == expected
+
+
+class WithoutReadAhead(MemoryQueueStorage):
+    capabilities = MemoryQueueStorage.capabilities & ~Capability.READ_AHEAD
+
+
+class WithDefaultReads(WithoutReadAhead):
+    """Names only its first ready task. Unlike the adapter of thirteen methods, it lets tasks expire on time."""
+
+    get_ready, get_key_heads = QueueStorage.get_ready, QueueStorage.get_key_heads
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("kind", [WithoutReadAhead, WithDefaultReads])
+async def test_a_remembered_walk_changes_no_start(kind, seed):
+    """S3.10: even a single waiting task lets the queue use the same walk for long."""
+    with patch.object(WaitingLines, "join", return_value=False):
+        expected = await Walk(seed, kind()).run(250)
+
+    with patch("durable_queue._core.ready_cache.FEW_WAITERS", -1000):
+        assert await Walk(seed, kind()).run(250) == expected
