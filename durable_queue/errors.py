@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 if TYPE_CHECKING:
-    from durable_queue.tasks import StoredTask
+    from durable_queue.tasks import StoredTask, TaskFailure
 
 __all__ = [
     "CorruptRecordError",
@@ -79,6 +79,8 @@ timeout. The others are the queue's own, and "payload" includes a result or chil
 
 # It ends the stored traceback of a "payload" failure, so that the kind is known on an adapter that drops `kind`.
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
+
+NO_STEPS = "this storage keeps no steps; use a built-in storage, or make the steps a chain of tasks"
 
 WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the task"
 
@@ -206,6 +208,13 @@ class TaskFailedError(DurableQueueError):
         )
 
 
+def why_no_steps(failure: TaskFailure) -> str:
+    """Return a clause that names the capabilities for which a step was refused, or "". It repeats no other text."""
+    lacked = [name for name in ("Capability.STEPS", "Capability.ATOMIC") if name in failure.error]
+    is_refusal = lacked and failure.error.startswith(NO_STEPS)
+    return f", because the storage lacks {' and '.join(lacked)}" if is_refusal else ""
+
+
 def _how_it_ended(task: StoredTask) -> str:
     failure, verb = (
         task.last_failure,
@@ -216,7 +225,11 @@ def _how_it_ended(task: StoredTask) -> str:
     if failure is None:
         return verb
     # Only the queue's own texts are known to be free of the application's data.
-    text = f": {failure.error}" if failure.kind == "payload" and not failure.is_encrypted else ""
+    text = (
+        f": {failure.error}"
+        if failure.kind == "payload" and not failure.is_encrypted
+        else why_no_steps(failure)
+    )
     return f"{verb} at {failure.failed_at:%Y-%m-%d %H:%M:%S} UTC with {failure.error_type}{text}"
 
 

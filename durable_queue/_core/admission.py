@@ -20,12 +20,13 @@ from durable_queue._core.dependencies import (
     state_of,
 )
 from durable_queue._core.keys import Access, as_successor, find_holder, will_do_the_work
-from durable_queue._core.ordering import is_in_line, last_member, placed_after
+from durable_queue._core.ordering import NO_ORDER, is_in_line, last_member, placed_after
 from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed, freeze, thaw
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._util.templates import renamed
+from durable_queue.capabilities import Capability
 from durable_queue.errors import (
     CorruptRecordError,
     TaskAlreadyExistsError,
@@ -81,6 +82,16 @@ NO_METADATA = (
 )
 
 
+def refusal(tx: Transaction, text: str, cause: Capability, drafts: Iterable[Draft]) -> NotImplementedError:
+    """Return the error for a missing capability. It also names the others that some drafts need."""
+    also = Capability.NONE
+    for record in (draft.record for draft in drafts):
+        also |= Capability.NONE if record.metadata_text is None else Capability.METADATA
+        also |= Capability.CHILDREN if record.tolerated else Capability.NONE
+        also |= Capability.IN_ORDER if record.in_order else Capability.NONE
+    return NotImplementedError(tx.storage.refusal(text, cause, also))
+
+
 async def admit(
     tx: Transaction,
     drafts: Sequence[Draft],
@@ -116,7 +127,7 @@ async def admit(
         TaskStateError: a task of another type holds the deduplication key of an output.
     """
     if len(drafts) == 1 and not ids_may_repeat and _stands_alone(draft := drafts[0]):
-        record = _numbered(tx, draft, created_at, await tx.take_sequences())
+        record = _numbered(tx, draft, created_at, await tx.take_sequences(), drafts)
         return {draft.name: tx.put(record, TaskEnqueued).id}
     if drafts and drafts[0].is_keyed and (stored_ids := await _find_keyed_graph(tx, drafts)):
         return stored_ids
@@ -155,10 +166,12 @@ def _stands_alone(draft: Draft) -> bool:
     return not (has_key or draft.is_input or record.depends_on or record.in_order)
 
 
-def _numbered(tx: Transaction, draft: Draft, created_at: datetime, sequence: int) -> StoredTask:
+def _numbered(
+    tx: Transaction, draft: Draft, created_at: datetime, sequence: int, given: Sequence[Draft]
+) -> StoredTask:
     """Return the record of a draft with its place in the order; refuse metadata that the storage would drop."""
     if draft.record.metadata_text is not None and not tx.storage.keeps_metadata:
-        raise NotImplementedError(NO_METADATA)
+        raise refusal(tx, NO_METADATA, Capability.METADATA, given)
     copy = thaw(draft.record)
     copy.created_at, copy.sequence = created_at, sequence
     return freeze(copy)
@@ -193,7 +206,7 @@ class _Admission:
         self.id_of: dict[str, str] = {}
         self.has_edges = False
         self.ordered: list[str] = []
-        self._tx, self._holders, self._outputs = tx, holders, outputs
+        self._tx, self._given, self._holders, self._outputs = tx, drafts, holders, outputs
         self._drafts: list[Draft] = []
         self._inputs: dict[str, Draft] = {}
         for draft in drafts:
@@ -210,7 +223,7 @@ class _Admission:
         for index, draft in enumerate(self._drafts):
             if index and index % CHECKPOINT_EVERY == 0:
                 await checkpoint()
-            record = _numbered(self._tx, draft, created_at, first_sequence + index)
+            record = _numbered(self._tx, draft, created_at, first_sequence + index, self._given)
             if record.key is not None or record.deduplication_key is not None:
                 taken = await self._holders.take(draft, record)
                 if isinstance(taken, str):
@@ -228,7 +241,7 @@ class _Admission:
     def _add_inputs(self, draft: Draft, record: StoredTask) -> None:
         """Move the inputs of a draft that will be stored to the end of the list that `make_records` goes through."""
         if record.tolerated and not self._tx.storage.keeps_children:
-            raise NotImplementedError(NO_CHILDREN)
+            raise refusal(self._tx, NO_CHILDREN, Capability.CHILDREN, self._given)
         self._used_outputs += draft.outputs
         self._drafts += [self._inputs.pop(name) for name in draft.outputs if name in self._inputs]
 
@@ -253,6 +266,8 @@ class _Admission:
 
     async def place_in_order(self) -> None:
         """Give each record with `in_order` the last place of its group."""
+        if Capability.IN_ORDER not in self._tx.storage.capabilities or not self._tx.storage.keeps_children:
+            raise refusal(self._tx, NO_ORDER, Capability.IN_ORDER, self._given)
         placed: dict[str, StoredTask] = {}
         for index, name in enumerate(self.ordered, 1):
             record = self._records[name]

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import NamedTuple
 
 from durable_queue._core import transitions
-from durable_queue._core.admission import NO_CHILDREN, Draft, admit
+from durable_queue._core.admission import NO_CHILDREN, Draft, admit, refusal
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import check_acyclic, evaluate_waiting
 from durable_queue._core.failures import failure_of
@@ -15,6 +15,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import renamed
+from durable_queue.capabilities import Capability
 from durable_queue.errors import (
     CorruptRecordError,
     DependencyCycleError,
@@ -108,7 +109,7 @@ def _with_ordered_owner(draft: Draft) -> Draft:
 async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -> StoredTask:
     """Put the new tasks, and return the record of the task that adds them; it is waiting if it has become a parent."""
     if not tx.storage.keeps_children:
-        raise NotImplementedError(NO_CHILDREN)
+        raise refusal(tx, NO_CHILDREN, Capability.CHILDREN, new.drafts)
     drafts = new.drafts
     if task.priority != new.priority:
         # The task was rescheduled during its attempt.

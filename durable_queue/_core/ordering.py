@@ -24,7 +24,6 @@ from collections.abc import Collection, Container, Iterable
 from durable_queue._core import transitions
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._core.transitions import CANCELLED, COMPLETED, FAILED, NO_IDS, WAITING, changed
-from durable_queue.capabilities import Capability
 from durable_queue.storage import TaskFilter
 from durable_queue.storage._ordering import front_key, order_key
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -37,8 +36,6 @@ NO_ORDER = (
 
 async def last_member(tx: Transaction, group: str) -> StoredTask | None:
     """Return the member of a group after which a new task is placed. It may have ended, and may lack `in_order`."""
-    if Capability.IN_ORDER not in tx.storage.capabilities or not tx.storage.keeps_children:
-        raise NotImplementedError(NO_ORDER)
     stored = await tx.storage.get_matching(TaskFilter(group=group), newest_first=True, limit=1)
     unwritten = _unwritten(tx, [tx.places.last(group)])
     # Of two records of one task, `max` returns the first.

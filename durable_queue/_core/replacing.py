@@ -41,7 +41,8 @@ async def replace(tx: Transaction, call: StoredTask, max_delay: timedelta | None
             dependencies.
     """
     if Capability.STEPS not in tx.storage.capabilities:
-        raise NotImplementedError(NO_STARTS)
+        also = Capability.NONE if call.metadata_text is None else Capability.METADATA
+        raise NotImplementedError(tx.storage.refusal(NO_STARTS, Capability.STEPS, also))
     if call.metadata_text is not None and not tx.storage.keeps_metadata:
         raise NotImplementedError(NO_METADATA)
     call = changed(call, is_replacing=True)

@@ -13,6 +13,7 @@ from durable_queue._engine.registry.registry import Registry
 from durable_queue._util.placeholders import placeholders_in
 from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Declaration, MethodDeclaration, Output, source_of
+from durable_queue.capabilities import Capability
 from durable_queue.errors import DurableQueueError
 from durable_queue.functions._methods import TaskMethod
 
@@ -23,7 +24,9 @@ def register_functions(queue: BlockingQueue, registry: Registry, calls: Sequence
     A function that cannot be registered raises its error only when a call of it is enqueued. A script may well
     import functions that this run does not use.
     """
-    own = list(dict.fromkeys(_declarations_in(calls)))
+    own = list(
+        dict.fromkeys(one.function for one in _calls_in(calls) if isinstance(one.function, Declaration))
+    )
     forms: dict[Declaration, list[Any]] = {declaration: [] for declaration in own}
     for declaration, function in (found for one in own for found in _functions_beside(one)):
         if function not in forms.setdefault(declaration, []):
@@ -40,12 +43,24 @@ def register_functions(queue: BlockingQueue, registry: Registry, calls: Sequence
             registry.note_refusal(str(declaration), error)
 
 
-def _declarations_in(given: Sequence[Call[Any]]) -> Iterator[Declaration]:
-    """Yield the functions of some calls, and then those of the calls whose outputs they take at any depth."""
+def capabilities_for(items: Sequence[Call[Any] | Output]) -> Capability:
+    """Return what some calls or outputs need of a storage, as far as that is known before their functions run."""
+    needed, used = Capability.NONE, list[object](items)
+    for call in _calls_in([source_of(item)[0] if isinstance(item, Output) else item for item in items]):
+        if isinstance(call.function, Declaration) and any(
+            map(call.function.options.get, ("cache", "cache_by"))
+        ):
+            needed |= Capability.CACHE
+        used += placeholders_in(call.arguments)
+    has_default = any(isinstance(item, Output) and source_of(item)[1] for item in used)
+    return needed | Capability.CHILDREN if has_default else needed
+
+
+def _calls_in(given: Sequence[Call[Any]]) -> Iterator[Call[Any]]:
+    """Yield some calls, and then the calls whose outputs they take at any depth."""
     calls, seen = list(given), set(given)
     for one in calls:
-        if isinstance(one.function, Declaration):
-            yield one.function
+        yield one
         for found in placeholders_in(one.arguments):
             if isinstance(found, Output) and (source := source_of(found)[0]) not in seen:
                 seen.add(source)

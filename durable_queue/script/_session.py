@@ -70,7 +70,7 @@ def run_to_end(
     """Do what `run` promises."""
     _check_call(call)
     _check_options(fresh, progress, options)
-    opened, file = storage_for(storage)
+    opened, file = storage_for(storage, [call] if isinstance(call, Call) else call)
     queue = ScriptQueue(opened, tasks=() if tasks is None else tasks, **options)
     session = Session(queue, file, options)
     try:

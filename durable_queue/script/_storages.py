@@ -5,30 +5,35 @@ from __future__ import annotations
 import os
 import shlex
 import sys
+from collections.abc import Sequence
 from subprocess import list2cmdline
 from typing import Any
 
 from durable_queue._own_storage import is_address, storage_at
+from durable_queue.calls import Call, Output
 from durable_queue.capabilities import Capability
+from durable_queue.script._functions import capabilities_for
 from durable_queue.storage import QueueStorage
 from durable_queue.storage._boundary import StorageBoundary
 
 _NEEDED = Capability.ATOMIC | Capability.METADATA
 
 
-def storage_for(given: Any) -> tuple[QueueStorage, str]:
-    """Return the storage, and what stands for it in a command that a message suggests.
+def storage_for(given: Any, items: Sequence[Call[Any] | Output]) -> tuple[QueueStorage, str]:
+    """Return the storage for the calls of a run, and what stands for it in a command that a message suggests.
 
     Raises:
         TypeError: it is neither a path, an address nor a storage that can hold a run.
         ValueError: it is the address of something else than PostgreSQL.
     """
     if isinstance(given, QueueStorage):
-        if _NEEDED not in StorageBoundary(given).capabilities:
-            raise TypeError(
-                f"run needs a storage with the capabilities ATOMIC and METADATA, which {type(given).__name__} does "
-                "not declare; give a path, or use BlockingQueue"
+        if missing := (boundary := StorageBoundary(given)).missing(_NEEDED):
+            what = "capabilities ATOMIC and METADATA" if missing == _NEEDED else f"capability {missing.name}"
+            text = (
+                f"run needs a storage with the {what}, which {type(given).__name__} does not declare; "
+                "give a path, or use BlockingQueue"
             )
+            raise TypeError(boundary.refusal(text, Capability.NONE, capabilities_for(items)))
         path = getattr(given, "path", None)
         return given, _quoted(path) if isinstance(path, str) else "FILE"
     return storage_at(given), "ADDRESS" if is_address(given) else _quoted(os.fsdecode(given))

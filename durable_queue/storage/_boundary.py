@@ -19,7 +19,7 @@ from datetime import datetime
 from typing import Any, ParamSpec, TypeVar, cast
 
 from durable_queue._compat import adapters
-from durable_queue.errors import CorruptRecordError
+from durable_queue.errors import NO_STEPS, CorruptRecordError
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage import (
     Capability,
@@ -42,6 +42,8 @@ _NEEDS = {
     Capability.STEPS: Capability.ATOMIC,
     Capability.CHILDREN: Capability.ATOMIC,
     Capability.REQUESTS: Capability.ATOMIC | Capability.SHARED,
+    Capability.CACHE: Capability.ATOMIC,
+    Capability.IN_ORDER: Capability.ATOMIC | Capability.CHILDREN,
 }
 
 
@@ -118,6 +120,33 @@ class StorageBoundary(ForwardingStorage):
     @property
     def has_steps(self) -> bool:
         return self._may_have_steps and self.inner.has_steps
+
+    def missing(self, needed: Capability) -> Capability:
+        """Return what the adapter has yet to declare for some capabilities, including the ones that those need."""
+        for capability in needed:
+            needed |= _NEEDS.get(capability, Capability.NONE)
+        adapter = self.inner
+        while isinstance(adapter, ForwardingStorage) and adapter.capabilities == adapters.capabilities_of(
+            adapter.inner
+        ):
+            adapter = adapter.inner
+        # These two are ignored while one that they need is missing, so the adapter may have declared them already.
+        if isinstance(adapter.capabilities, Capability):
+            needed &= ~(adapter.capabilities & (Capability.CACHE | Capability.IN_ORDER))
+        return needed & ~self.capabilities
+
+    def refusal(self, text: str, cause: Capability, also: Capability = Capability.NONE) -> str:
+        """Return the text of a refusal for one capability, with all else that is missing for it and for `also`."""
+        if cause not in (missing := self.missing(cause)):
+            text = text.replace(str(cause), str(next(iter(missing), cause)))
+        rest = " and ".join(str(one) for one in self.missing(cause | also) if str(one.name) not in text)
+        return f"{text}; the storage also lacks {rest}" if rest else text
+
+    def _check_steps(self) -> None:
+        if not self._may_have_steps:
+            raise NotImplementedError(
+                self.refusal(f"{NO_STEPS}; steps need Capability.STEPS", Capability.STEPS)
+            )
 
     @property
     def listener(self) -> StorageListener | None:
@@ -255,8 +284,11 @@ def check_storage(storage: QueueStorage) -> None:
             raise TypeError(
                 f"{name} declares {lacking}, which {type(storage.inner).__name__} lacks; declare less"
             )
-    for capability in declared:
-        if lacking := _NEEDS.get(capability, Capability.NONE) & ~declared:
-            raise TypeError(f"{name} declares {capability} without {lacking}; declare both or neither")
+    if unmet := [
+        f"{one} without {needs & ~declared}"
+        for one, needs in _NEEDS.items()
+        if one in declared and needs not in declared
+    ]:
+        raise TypeError(f"{name} declares {', and '.join(unmet)}; declare both or neither")
     if (Capability.REQUESTS in declared) != (storage.consumer_mailbox is not None):
         raise TypeError(f"{name} must have both Capability.REQUESTS and a consumer_mailbox, or neither")

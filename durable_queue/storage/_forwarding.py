@@ -13,10 +13,10 @@ from durable_queue._compat import adapters
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability
 from durable_queue.changes import Change
-from durable_queue.errors import CorruptRecordError
+from durable_queue.errors import NO_STEPS, CorruptRecordError
 from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
-from durable_queue.storage._interface import NO_STEPS, QueueStorage
+from durable_queue.storage._interface import QueueStorage
 from durable_queue.storage._keys import KeysInUse
 from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredStep, TaskFilter
 from durable_queue.tasks import StoredTask, TaskStatus

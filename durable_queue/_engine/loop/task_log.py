@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._engine.registry.registry import Registry
+from durable_queue.errors import why_no_steps
 from durable_queue.outcomes import Failed, Outcome
 from durable_queue.retry import ENDLESS, MANY_FAILURES, of_attempts
 from durable_queue.tasks import StoredTask, kind_of
@@ -188,4 +189,4 @@ def _failure_summary(
         return f"DependencyFailedError: a child has not completed, because of task {failure.cause_task_id!r}"
     if kind == "dependency":
         return "DependencyFailedError: a task that it depends on has not completed"
-    return failure.error_type if raised_at is None else f"{failure.error_type} at {raised_at}"
+    return failure.error_type + ("" if raised_at is None else f" at {raised_at}") + why_no_steps(failure)
