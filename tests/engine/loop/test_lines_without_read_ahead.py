@@ -157,12 +157,9 @@ async def recovery(make_queue):
 async def test_the_next_claim_finds_a_task_that_was_added_without_notice(recovery, kind, priority, order):
     """S3.10."""
     await recovery.begin(kind)
-    await recovery.queue.pause()
     await recovery.storage.save(record_of("new", TaskStatus.PENDING, 100, priority=priority))
-    await recovery.end(1)
 
-    await recovery.queue.resume()
-    await settle()
+    await recovery.end(1)
 
     assert recovery.started[2:] == order
 
