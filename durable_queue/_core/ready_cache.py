@@ -6,14 +6,13 @@ from bisect import bisect_left, insort
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from datetime import datetime
-from heapq import nsmallest
 
+from durable_queue._core.ready_walk import ReadyWalk
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import Waiter, WaitingLines
-from durable_queue.storage import pages
 from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.storage._ordering import ReadyKey, can_be_claimed, is_eligible, ready_key
-from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask, TaskStatus
+from durable_queue.storage._ordering import ready_key
+from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask
 
 MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
 """How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
@@ -21,15 +20,12 @@ MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
 MAX_KEPT_PAYLOAD = 2000
 """The record of a task in a waiting line is kept if its payload has at most so many characters. That saves a read."""
 
-FEW_WAITERS = 8
-"""Without reading ahead, each claim reads the tasks in the lines again while there are at most so many."""
-
 
 class ReadyCache:
     """The head of the stored ready order, so that most claims need no read.
 
-    It follows each write of the queue, and is cleared whenever the storage may have changed in another way. It keeps
-    no records if the storage cannot read ahead. Its answers leave out the tasks that wait in `lines`.
+    It follows each write of the queue, and is cleared whenever the storage may have changed in another way. Its answers
+    leave out the tasks that wait in `lines`. If the storage cannot read ahead, it stays empty and asks a `ReadyWalk`.
 
     Attributes:
         childless: ids of ready and running tasks without dependents: their end has nothing to settle.
@@ -47,6 +43,7 @@ class ReadyCache:
         self.resize(slots)
         self._running = running
         self._lines = lines
+        self._walk = None if storage.can_read_ahead else ReadyWalk(storage, lines.waiters if lines else {})
         self._left_out: dict[str, StoredTask] = {}
         # The types whose ready tasks are all in lines, each with the span of time for which that is known.
         self._only_waiters: dict[str, tuple[datetime, datetime | None]] = {}
@@ -56,10 +53,6 @@ class ReadyCache:
         self._until: datetime | None = None
         self._is_all = False
         self._generation = 0
-        # From the last walk: the places and types of the ready tasks outside the lines, and the newest pending task.
-        self._walked: dict[str, tuple[ReadyKey, str]] = {}
-        self._newest: StoredTask | None = None
-        self._uses_left = 0
 
     def resize(self, slots: int) -> None:
         """Read enough for this many slots from the next read on."""
@@ -67,8 +60,10 @@ class ReadyCache:
 
     def clear(self) -> None:
         """Drop everything."""
+        if self._walk is not None:
+            self._walk.clear()
         self._generation += 1
-        self._as_of, self._uses_left = None, 0
+        self._as_of = None
         self._order.clear()
         self._by_id.clear()
         self._left_out.clear()
@@ -82,8 +77,9 @@ class ReadyCache:
 
     def leave_out(self, task_id: str) -> None:
         """Take a task that has joined a line out of the order."""
-        self._walked.pop(task_id, None)
-        if (cached := self._by_id.pop(task_id, None)) is not None:
+        if self._walk is not None:
+            self._walk.leave_out(task_id)
+        elif (cached := self._by_id.pop(task_id, None)) is not None:
             del self._order[bisect_left(self._order, ready_key(cached), key=ready_key)]
             if len(cached.payload_text) <= MAX_KEPT_PAYLOAD:
                 self._left_out[task_id] = cached
@@ -91,8 +87,8 @@ class ReadyCache:
     def recall(self, waiter: Waiter) -> None:
         """Have the next `get` find a task that has left its line."""
         self._only_waiters.clear()
-        if not self._storage.can_read_ahead:
-            self._walked[waiter.id] = waiter.place, waiter.type
+        if self._walk is not None:
+            self._walk.recall(waiter)
         elif self._as_of is not None and waiter.id in self._left_out:
             self._insert(self._left_out.pop(waiter.id), self._as_of, is_new=False)
         else:
@@ -127,8 +123,8 @@ class ReadyCache:
         self, tx: Transaction, limit: int, skipped: AbstractSet[str], types: Collection[str] | None = None
     ) -> list[StoredTask]:
         """Return the next stored tasks in ready order; not only skipped ones, if there are others within the limit."""
-        if not self._storage.can_read_ahead:
-            return await self._get_without_reading_ahead(tx, limit, skipped, types)
+        if self._walk is not None:
+            return await self._walk.get(tx, limit, skipped, types)
         now = tx.now
         if types is not None:
             return await self._get_of_types(now, limit, skipped, types)
@@ -155,92 +151,10 @@ class ReadyCache:
             self._as_of, self._until, self._is_all = now, head.until, head.is_all
         return head.tasks[:limit]
 
-    async def _get_without_reading_ahead(
-        self, tx: Transaction, limit: int, skipped: AbstractSet[str], types: Collection[str] | None
-    ) -> list[StoredTask]:
-        """Do what `get` does. The adapter has not promised that its answers stay true, so each record is read afresh.
-
-        The adapter cannot leave tasks out, and may name only the first. If it names only tasks that have to wait, a
-        walk over the stored tasks finds the others. Later claims use that walk, and need not read the lines again.
-        """
-        storage, now, waiters = self._storage, tx.now, self._lines.waiters if self._lines else {}
-        # Beside an open line, a claim would recall the whole line if it got only the tasks that it has just claimed.
-        passed = {*skipped, *tx.records} if waiters else skipped
-        is_known = self._uses_left > 0 and (self._until is None or now < self._until)
-        if not (is_known and self._walked.keys() <= passed):
-            count = min(limit, len(self._walked)) if is_known else limit + len(waiters)
-            head = await storage.get_ready(now, count, types=types)
-            outside = [task for task in head if task.id not in waiters]
-            if len(head) in (0, limit + len(waiters)) or any(task.id not in passed for task in outside):
-                return outside[:limit]
-        elif not self._walked.keys().isdisjoint(tx.records):
-            # Another search follows each claim, and that one looks for new tasks.
-            return []
-        if not is_known:
-            return await self._walk(now, limit, waiters, types)
-        if (found := await self._read_walked(now, limit, passed, waiters, types)) is not None:
-            return found
-        self.clear()
-        return await self._get_without_reading_ahead(tx, limit, skipped, types)
-
-    async def _read_walked(
-        self,
-        now: datetime,
-        limit: int,
-        passed: Collection[str],
-        waiters: Collection[str],
-        types: Collection[str] | None,
-    ) -> list[StoredTask] | None:
-        """Return the first tasks of the last walk; None if others have added or changed tasks without notice."""
-        self._uses_left -= 1
-        new = await self._storage.get_by_status(TaskStatus.PENDING, limit=MIN_AHEAD, after=self._newest)
-        if len(new) == MIN_AHEAD or any(
-            task.id not in self._walked and task.id not in waiters for task in new
-        ):
-            return None
-        self._newest = new[-1] if new else self._newest
-        places = (place for place, name in self._walked.values() if types is None or name in types)
-        ids = [place[-1] for place in nsmallest(limit, places) if place[-1] not in passed]
-        found = (await self._storage.get_readable(ids)).values() if ids else ()
-        return (
-            sorted(found, key=ready_key) if sum(is_eligible(one, now) for one in found) == len(ids) else None
-        )
-
-    async def _walk(
-        self, now: datetime, limit: int, waiters: Collection[str], types: Collection[str] | None
-    ) -> list[StoredTask]:
-        """Return the first ready tasks that are in no line, and remember the places of all of them."""
-        self._walked, self._newest, self._until, self._uses_left = {}, None, None, 0
-        generation, best = self._generation, list[StoredTask]()
-        for status in CLAIMABLE_STATUSES:
-            async for page in pages(self._storage, status):
-                for task in page:
-                    self._note(task.id, None if task.id in waiters else task, now)
-                best += (
-                    task for task in page if task.id in self._walked and (types is None or task.type in types)
-                )
-                best = nsmallest(limit, best, key=ready_key)
-                self._newest = page[-1] if status is TaskStatus.PENDING else self._newest
-        if generation == self._generation:
-            # The next walk finds what was overlooked. By then it costs each claim only a few records.
-            self._uses_left = len(waiters) - FEW_WAITERS
-        return best
-
-    def _note(self, task_id: str, task: StoredTask | None, now: datetime) -> None:
-        """Bring what the last walk has found up to date with one record."""
-        self._walked.pop(task_id, None)
-        if task and is_eligible(task, now):
-            self._walked[task_id] = ready_key(task), task.type
-        elif task and can_be_claimed(task) and (due := task.next_attempt_at):
-            self._until = min(due, self._until or due)
-
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
-        if self._uses_left > 0 and self._lines and len(self._lines.waiters) > FEW_WAITERS:
-            for task_id, task in tx.records.items():
-                self._note(task_id, task, tx.now)
-        elif self._walked or self._uses_left:
-            self._walked, self._uses_left = {}, 0
+        if self._walk is not None:
+            self._walk.observe(tx)
         if self._only_waiters and any(
             task and task.type in self._only_waiters for task in tx.records.values()
         ):
