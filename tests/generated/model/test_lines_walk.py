@@ -186,5 +186,5 @@ async def test_a_remembered_walk_changes_no_start(kind, seed):
     with patch.object(WaitingLines, "join", return_value=False):
         expected = await Walk(seed, kind()).run(250)
 
-    with patch("durable_queue._core.ready_cache.FEW_WAITERS", -1000):
+    with patch("durable_queue._core.ready_walk.FEW_WAITERS", -1000):
         assert await Walk(seed, kind()).run(250) == expected
