@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 if TYPE_CHECKING:
-    from durable_queue.tasks import StoredTask, TaskFailure
+    from durable_queue.tasks import StoredTask
 
 __all__ = [
     "CorruptRecordError",
@@ -80,7 +80,11 @@ timeout. The others are the queue's own, and "payload" includes a result or chil
 # It ends the stored traceback of a "payload" failure, so that the kind is known on an adapter that drops `kind`.
 PAYLOAD_NOTE = "The queue raised this while it converted the task's payload or result.\n"
 
-NO_STEPS = "this storage keeps no steps; use a built-in storage, or make the steps a chain of tasks"
+STEPS_NOT_DECLARED = (
+    "this storage keeps no steps; use a built-in storage, or make the steps a chain of tasks. "
+    "An adapter has to declare Capability.STEPS, which needs Capability.ATOMIC"
+)
+"""The text of a handler's error is usually kept out of messages and the log. This one is the queue's own."""
 
 WHY_NOT_STORED = "if the id is right, retention, purge or delete has removed the task"
 
@@ -208,13 +212,6 @@ class TaskFailedError(DurableQueueError):
         )
 
 
-def why_no_steps(failure: TaskFailure) -> str:
-    """Return a clause that names the capabilities for which a step was refused, or "". It repeats no other text."""
-    lacked = [name for name in ("Capability.STEPS", "Capability.ATOMIC") if name in failure.error]
-    is_refusal = lacked and failure.error.startswith(NO_STEPS)
-    return f", because the storage lacks {' and '.join(lacked)}" if is_refusal else ""
-
-
 def _how_it_ended(task: StoredTask) -> str:
     failure, verb = (
         task.last_failure,
@@ -225,11 +222,8 @@ def _how_it_ended(task: StoredTask) -> str:
     if failure is None:
         return verb
     # Only the queue's own texts are known to be free of the application's data.
-    text = (
-        f": {failure.error}"
-        if failure.kind == "payload" and not failure.is_encrypted
-        else why_no_steps(failure)
-    )
+    is_ours = failure.kind == "payload" or failure.error == STEPS_NOT_DECLARED
+    text = f": {failure.error}" if is_ours and not failure.is_encrypted else ""
     return f"{verb} at {failure.failed_at:%Y-%m-%d %H:%M:%S} UTC with {failure.error_type}{text}"
 
 

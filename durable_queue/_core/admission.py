@@ -72,24 +72,26 @@ class Draft(NamedTuple):
 
 
 NO_CHILDREN = (
-    "this storage does not declare Capability.CHILDREN, which returned outputs, output_or and spawn need; "
+    "this storage does not declare {}, which returned outputs, output_or and spawn need; "
     "use a built-in storage, or pass plain outputs as arguments"
 )
 
 NO_METADATA = (
-    "this storage does not declare Capability.METADATA, so it would drop the metadata of a task; "
+    "this storage does not declare {}, so it would drop the metadata of a task; "
     "use a built-in storage, or pass these values as arguments"
 )
 
 
-def refusal(tx: Transaction, text: str, cause: Capability, drafts: Iterable[Draft]) -> NotImplementedError:
+def refusal(
+    tx: Transaction, template: str, cause: Capability, drafts: Iterable[Draft]
+) -> NotImplementedError:
     """Return the error for a missing capability. It also names the others that some drafts need."""
     also = Capability.NONE
     for record in (draft.record for draft in drafts):
         also |= Capability.NONE if record.metadata_text is None else Capability.METADATA
         also |= Capability.CHILDREN if record.tolerated else Capability.NONE
         also |= Capability.IN_ORDER if record.in_order else Capability.NONE
-    return NotImplementedError(tx.storage.refusal(text, cause, also))
+    return NotImplementedError(tx.storage.refusal(template, cause, also))
 
 
 async def admit(

@@ -29,7 +29,7 @@ from durable_queue.storage._ordering import front_key, order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 NO_ORDER = (
-    "this storage does not declare Capability.IN_ORDER, which in_order needs; "
+    "this storage does not declare {}, which in_order needs; "
     "use a built-in storage, or order the tasks with depends_on"
 )
 

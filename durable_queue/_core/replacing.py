@@ -21,8 +21,8 @@ from durable_queue.events import TaskEnqueued
 from durable_queue.tasks import StoredTask, TaskStatus
 
 NO_STARTS = (
-    "this storage does not declare Capability.STEPS, so it cannot tell whether a task has started, which replace=True "
-    "needs; use a built-in storage, or cancel the task and enqueue a new one"
+    "this storage does not declare {}, so it cannot tell whether a task has started, which replace=True needs; "
+    "use a built-in storage, or cancel the task and enqueue a new one"
 )
 
 
@@ -44,7 +44,7 @@ async def replace(tx: Transaction, call: StoredTask, max_delay: timedelta | None
         also = Capability.NONE if call.metadata_text is None else Capability.METADATA
         raise NotImplementedError(tx.storage.refusal(NO_STARTS, Capability.STEPS, also))
     if call.metadata_text is not None and not tx.storage.keeps_metadata:
-        raise NotImplementedError(NO_METADATA)
+        raise NotImplementedError(tx.storage.refusal(NO_METADATA, Capability.METADATA))
     call = changed(call, is_replacing=True)
     holder = await find_holder(tx, str(call.deduplication_key))
     if holder is not None and holder.type != call.type and not holder.cancel_requested:

@@ -105,11 +105,11 @@ class Engine(Parts):
         """Prepare the parts for a type that is being registered, or raise if this queue cannot run it."""
         if task_type.cache and Capability.CACHE not in self.storage.capabilities:
             on, off = ("cache_by", "cache_by=None") if task_type.cache_by else ("cache=True", "cache=False")
-            text = (
-                f"{task_type.name!r} has {on}, and this storage does not declare Capability.CACHE; "
-                f"use a built-in storage, or register the function with {off}"
+            template = (
+                "this storage does not declare {}; use a built-in storage, or register the function with "
             )
-            raise TypeError(self.storage.refusal(text, Capability.CACHE))
+            refusal = self.storage.refusal(template + off, Capability.CACHE)
+            raise TypeError(f"{task_type.name!r} has {on}, and {refusal}")
         if task_type.is_plain:
             check_synchronous(self.hooks.middleware, task_type.name)
         if runner is not None:

@@ -47,9 +47,8 @@ def capabilities_for(items: Sequence[Call[Any] | Output]) -> Capability:
     """Return what some calls or outputs need of a storage, as far as that is known before their functions run."""
     needed, used = Capability.NONE, list[object](items)
     for call in _calls_in([source_of(item)[0] if isinstance(item, Output) else item for item in items]):
-        if isinstance(call.function, Declaration) and any(
-            map(call.function.options.get, ("cache", "cache_by"))
-        ):
+        options = call.function.options if isinstance(call.function, Declaration) else {}
+        if options.get("cache") or options.get("cache_by"):
             needed |= Capability.CACHE
         used += placeholders_in(call.arguments)
     has_default = any(isinstance(item, Output) and source_of(item)[1] for item in used)

@@ -27,13 +27,12 @@ def storage_for(given: Any, items: Sequence[Call[Any] | Output]) -> tuple[QueueS
         ValueError: it is the address of something else than PostgreSQL.
     """
     if isinstance(given, QueueStorage):
-        if missing := (boundary := StorageBoundary(given)).missing(_NEEDED):
-            what = "capabilities ATOMIC and METADATA" if missing == _NEEDED else f"capability {missing.name}"
-            text = (
-                f"run needs a storage with the {what}, which {type(given).__name__} does not declare; "
-                "give a path, or use BlockingQueue"
+        if (boundary := StorageBoundary(given)).missing(_NEEDED):
+            names = [str(one.name) for one in boundary.missing(_NEEDED | capabilities_for(items))]
+            raise TypeError(
+                f"run needs a storage with the {'capabilities' if names[1:] else 'capability'} {' and '.join(names)}, "
+                f"which {type(given).__name__} does not declare; give a path, or use BlockingQueue"
             )
-            raise TypeError(boundary.refusal(text, Capability.NONE, capabilities_for(items)))
         path = getattr(given, "path", None)
         return given, _quoted(path) if isinstance(path, str) else "FILE"
     return storage_at(given), "ADDRESS" if is_address(given) else _quoted(os.fsdecode(given))

@@ -19,7 +19,7 @@ from datetime import datetime
 from typing import Any, ParamSpec, TypeVar, cast
 
 from durable_queue._compat import adapters
-from durable_queue.errors import NO_STEPS, CorruptRecordError
+from durable_queue.errors import CorruptRecordError
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage import (
     Capability,
@@ -126,27 +126,25 @@ class StorageBoundary(ForwardingStorage):
         for capability in needed:
             needed |= _NEEDS.get(capability, Capability.NONE)
         adapter = self.inner
-        while isinstance(adapter, ForwardingStorage) and adapter.capabilities == adapters.capabilities_of(
-            adapter.inner
-        ):
+        while isinstance(adapter, ForwardingStorage) and _declares_the_same(adapter):
             adapter = adapter.inner
         # These two are ignored while one that they need is missing, so the adapter may have declared them already.
         if isinstance(adapter.capabilities, Capability):
             needed &= ~(adapter.capabilities & (Capability.CACHE | Capability.IN_ORDER))
         return needed & ~self.capabilities
 
-    def refusal(self, text: str, cause: Capability, also: Capability = Capability.NONE) -> str:
-        """Return the text of a refusal for one capability, with all else that is missing for it and for `also`."""
-        if cause not in (missing := self.missing(cause)):
-            text = text.replace(str(cause), str(next(iter(missing), cause)))
-        rest = " and ".join(str(one) for one in self.missing(cause | also) if str(one.name) not in text)
-        return f"{text}; the storage also lacks {rest}" if rest else text
+    def refusal(self, template: str, cause: Capability, also: Capability = Capability.NONE) -> str:
+        """Return the text of a refusal, which names everything that is missing.
 
-    def _check_steps(self) -> None:
-        if not self._may_have_steps:
-            raise NotImplementedError(
-                self.refusal(f"{NO_STEPS}; steps need Capability.STEPS", Capability.STEPS)
-            )
+        Args:
+            template: the text, with ``{}`` in the place of a capability.
+            cause: the capability that the text is about. If it is declared, one that it needs takes its place.
+            also: the other capabilities that the refused call needs.
+        """
+        missing = self.missing(cause)
+        named = cause if cause in missing else next(iter(missing), cause)
+        rest = " and ".join(map(str, self.missing(cause | also) & ~named))
+        return template.format(named) + (f"; the storage also lacks {rest}" if rest else "")
 
     @property
     def listener(self) -> StorageListener | None:
@@ -268,6 +266,10 @@ class StorageBoundary(ForwardingStorage):
         return sorted(found, key=order_key)[:limit]
 
 
+def _declares_the_same(wrapper: ForwardingStorage) -> bool:
+    return wrapper.capabilities == adapters.capabilities_of(wrapper.inner)
+
+
 def check_storage(storage: QueueStorage) -> None:
     """Raise TypeError unless the `capabilities` of a storage fit together."""
     name = type(storage).__name__
@@ -280,6 +282,9 @@ def check_storage(storage: QueueStorage) -> None:
         if declared == offered:
             check_storage(storage.inner)
             return
+        if type(storage).changes_elsewhere is not ForwardingStorage.changes_elsewhere:
+            # That method is all there is to SHARED, so the wrapper can supply it.
+            offered |= Capability.SHARED
         if lacking := declared & ~offered:
             raise TypeError(
                 f"{name} declares {lacking}, which {type(storage.inner).__name__} lacks; declare less"

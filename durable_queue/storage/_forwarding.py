@@ -13,7 +13,7 @@ from durable_queue._compat import adapters
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability
 from durable_queue.changes import Change
-from durable_queue.errors import NO_STEPS, CorruptRecordError
+from durable_queue.errors import STEPS_NOT_DECLARED, CorruptRecordError
 from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage._interface import QueueStorage
@@ -124,7 +124,7 @@ class ForwardingStorage(QueueStorage):
 
     def _check_steps(self) -> None:
         if not self._offers(Capability.STEPS):
-            raise NotImplementedError(NO_STEPS)
+            raise NotImplementedError(STEPS_NOT_DECLARED)
 
     async def apply(self, changes: Sequence[Change]) -> None:
         apply: Callable[[Sequence[Change]], Awaitable[None]] = partial(adapters.apply, self.inner)

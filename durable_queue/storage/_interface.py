@@ -12,13 +12,7 @@ from durable_queue._compat.adapters import EarlierNames, declared_by, listener_i
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability, StorageListener
 from durable_queue.changes import Change, Delete, Save, Update
-from durable_queue.errors import (
-    NO_STEPS,
-    CorruptRecordError,
-    QueueInUseError,
-    StorageError,
-    TaskAlreadyExistsError,
-)
+from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageError, TaskAlreadyExistsError
 from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage._keys import KeysInUse
@@ -28,6 +22,8 @@ from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask,
 
 PAGE_SIZE = 100
 """How many records the defaults ask for at a time."""
+
+NO_STEPS = "this storage keeps no steps; use a built-in storage, or make the steps a chain of tasks"
 
 
 class QueueStorage(EarlierNames, ABC):

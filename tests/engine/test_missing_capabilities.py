@@ -97,8 +97,7 @@ async def test_an_enqueue(make_queue, declared, takes_default, options, missing)
     ("function", "declared", "missing"),
     [
         (with_step, "", "ATOMIC STEPS"),
-        (with_step, "ATOMIC", "STEPS"),
-        (with_step_in_thread, "ATOMIC", "STEPS"),
+        (with_step_in_thread, "", "ATOMIC STEPS"),
         (parent, "", "ATOMIC CHILDREN METADATA"),
     ],
 )
@@ -150,3 +149,19 @@ async def test_declarations_that_do_not_fit_together():
     )
     with pytest.raises(TypeError, match=re.escape(expected)):
         DurableQueue(declaring("STEPS REQUESTS"))
+
+
+async def test_a_wrapper_may_supply_shared_itself():
+    """S10.12."""
+
+    class Declares(ForwardingStorage):
+        capabilities = Capability.ATOMIC | Capability.SHARED
+
+    class Supplies(Declares):
+        async def changes_elsewhere(self):
+            return None
+
+    with pytest.raises(TypeError, match="which MemoryQueueStorage lacks"):
+        DurableQueue(Declares(MemoryQueueStorage()))
+    async with DurableQueue(Supplies(MemoryQueueStorage()), tasks=[plain]) as queue:
+        assert await queue.result(await queue.enqueue(plain.bind(3))) == 3

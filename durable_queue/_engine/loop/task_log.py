@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._engine.registry.registry import Registry
-from durable_queue.errors import why_no_steps
+from durable_queue.errors import STEPS_NOT_DECLARED
 from durable_queue.outcomes import Failed, Outcome
 from durable_queue.retry import ENDLESS, MANY_FAILURES, of_attempts
 from durable_queue.tasks import StoredTask, kind_of
@@ -181,7 +181,7 @@ def _failure_summary(
         return (
             f"TaskInterruptedError: {failure.error}; with rerun_interrupted=True such a task runs again{late}"
         )
-    if kind == "payload" and not is_confidential:
+    if (kind == "payload" and not is_confidential) or failure.error == STEPS_NOT_DECLARED:
         return f"{failure.error_type}: {failure.error}"
     if kind == "unknown_type":
         return "UnknownTaskTypeError: no handler is registered for its type"
@@ -189,4 +189,4 @@ def _failure_summary(
         return f"DependencyFailedError: a child has not completed, because of task {failure.cause_task_id!r}"
     if kind == "dependency":
         return "DependencyFailedError: a task that it depends on has not completed"
-    return failure.error_type + ("" if raised_at is None else f" at {raised_at}") + why_no_steps(failure)
+    return failure.error_type if raised_at is None else f"{failure.error_type} at {raised_at}"
