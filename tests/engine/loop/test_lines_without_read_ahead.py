@@ -67,6 +67,7 @@ async def after_a_crash(kind, count):
     ("kind", "options", "others"),
     [
         (OwnQuery, {}, 0),
+        (OwnQuery, {}, 3),
         (Shared, {}, 0),
         (OwnQuery, {"max_concurrent": 2}, 0),
         (OwnQuery, {"limit_by": lambda work: work.n, "max_concurrent": 1}, 0),
@@ -86,7 +87,7 @@ async def test_last_runs_are_read_in_proportion_to_their_number(make_queue, kind
 
         queue = make_queue(storage=storage, other=succeed, max_concurrent_tasks=4)
         queue.register(Work, work, **options)
-        await queue.enqueue_all([Other()] * others * count)
+        await queue.enqueue_all([Other()] * others * count, priority=-1)
         await run_all(queue)
         assert started == list(range(count))
         return storage.records
@@ -119,6 +120,26 @@ async def test_other_waiting_tasks_are_not_read_for_each_claim(make_queue, kind,
 
     # The ten tasks may share a few walks.
     assert await reads_beside(140) - await reads_beside(70) < 3 * 70
+
+
+@pytest.mark.medium
+async def test_a_large_backlog_is_not_walked_for_a_few_last_runs(make_queue):
+    """S3.10: reading twenty tasks again for each claim is cheaper than that."""
+    storage, ended = await after_a_crash(OwnQuery, 20), asyncio.Event()
+    await storage.apply(
+        [Save(record_of(f"p{n}", TaskStatus.PENDING, n, priority=-1)) for n in range(100, 3_000)]
+    )
+
+    async def work(task, context):
+        await ended.wait()
+
+    queue = make_queue(storage=storage, work=work, max_concurrent_tasks=4)
+    await queue.start()
+    await settle()
+
+    assert len(await storage.inner.get_by_status(TaskStatus.RUNNING)) == 4
+    assert storage.records < 1_000
+    await crash(queue)
 
 
 class Recovery:
