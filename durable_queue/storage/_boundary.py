@@ -125,12 +125,9 @@ class StorageBoundary(ForwardingStorage):
         """Return what the adapter has yet to declare for some capabilities, including the ones that those need."""
         for capability in needed:
             needed |= _NEEDS.get(capability, Capability.NONE)
-        adapter = self.inner
-        while isinstance(adapter, ForwardingStorage) and _declares_the_same(adapter):
-            adapter = adapter.inner
         # These two are ignored while one that they need is missing, so the adapter may have declared them already.
-        if isinstance(adapter.capabilities, Capability):
-            needed &= ~(adapter.capabilities & (Capability.CACHE | Capability.IN_ORDER))
+        if isinstance(declared := self.inner.capabilities, Capability):
+            needed &= ~(declared & (Capability.CACHE | Capability.IN_ORDER))
         return needed & ~self.capabilities
 
     def refusal(self, template: str, cause: Capability, also: Capability = Capability.NONE) -> str:
@@ -264,10 +261,6 @@ class StorageBoundary(ForwardingStorage):
         for one in TaskStatus:
             found.extend(await self.get_by_status(one, limit=limit, after=after))
         return sorted(found, key=order_key)[:limit]
-
-
-def _declares_the_same(wrapper: ForwardingStorage) -> bool:
-    return wrapper.capabilities == adapters.capabilities_of(wrapper.inner)
 
 
 def check_storage(storage: QueueStorage) -> None:

@@ -30,7 +30,8 @@ class ForwardingStorage(QueueStorage):
 
     Subclass it to log, measure or check calls. Override `forward` to see them all, or single methods; the queue writes
     tasks through `apply`, and with `Capability.REQUESTS` it takes the lock through `borrow_consumer` too. To hide a
-    capability, declare fewer `capabilities`. ``async with`` opens and closes the inner storage.
+    capability, declare fewer `capabilities`. The only one that a wrapper can add is `Capability.SHARED`, by overriding
+    `changes_elsewhere`. ``async with`` opens and closes the inner storage.
 
     A wrapper does not see what `SqliteEnqueuer`, `SqliteEffects` and the mailbox write, so it cannot change the stored
     form of tasks; for encryption see `durable_queue.encryption`.

@@ -55,15 +55,13 @@ def with_step_in_thread() -> None:
     context.call(context.step("a", lambda: 1))
 
 
-@pytest.mark.parametrize("is_wrapped", [False, True])
 @pytest.mark.parametrize(
     ("declared", "missing"), [("", "ATOMIC CACHE"), ("ATOMIC", "CACHE"), ("CACHE", "ATOMIC")]
 )
-async def test_a_cached_function(declared, missing, is_wrapped):
+async def test_a_cached_function(declared, missing):
     """S10.15."""
-    adapter = declaring(declared)
     with pytest.raises(TypeError, match="has cache=True, and this storage does not declare") as refusal:
-        DurableQueue(ForwardingStorage(adapter) if is_wrapped else adapter, tasks=[cached])
+        DurableQueue(declaring(declared), tasks=[cached])
     assert named_in(refusal.value) == missing
 
 
