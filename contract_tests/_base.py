@@ -14,7 +14,7 @@ import attrs
 import pytest
 
 from contract_tests import _compat
-from contract_tests._report import Gap, Report, not_checked
+from contract_tests._report import Report, not_checked, skip_and_report
 from durable_queue import (
     DependencyFailurePolicy,
     QueueStorage,
@@ -268,7 +268,7 @@ def needs(storage: QueueStorage, capability: Capability) -> None:
     """Skip the test unless the storage has a capability."""
     if capability not in capabilities_of(storage):
         reason = f"this adapter does not declare Capability.{capability.name}: {_WITHOUT[capability]}"
-        raise Gap(reason, undeclared=capability)
+        skip_and_report(reason, undeclared=capability)
 
 
 def make_task(id: str = "task", **fields: Any) -> StoredTask:

@@ -27,13 +27,13 @@ def needs_declared(storage: QueueStorage, capability: Capability) -> None:
     if is_earlier(storage):
         not_checked(
             f"Capability.{capability.name}, which this adapter only inherits and the queue relies on",
-            "Set capabilities, with or without it",
+            "Set the attribute capabilities on the storage class, with or without it",
         )
 
 
 def skip_newer_rules() -> NoReturn:
     """Skip the test of a rule that is newer than an earlier adapter."""
-    not_checked("the rules that are newer than this adapter", "Set capabilities")
+    not_checked("declarations and newer rules", "Set the attribute capabilities on the storage class")
 
 
 def take_news(storage: QueueStorage) -> list[ExternalChanges]:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any, TypeAlias
 
@@ -102,26 +102,32 @@ async def _assert_current(storage: QueueStorage, reference: QueueStorage) -> Non
         assert found == wanted, first_difference(found, wanted, name)
 
 
+@asynccontextmanager
 async def _answers_in_outage(
     outage: CauseOutage | None, storage: QueueStorage, calls: _Calls
-) -> dict[str, Any]:
-    """Make the calls in an outage, wait until the storage works again, and return the answers that came."""
+) -> AsyncIterator[dict[str, Any]]:
+    """Make the calls in an outage, wait until the storage works again, and yield the answers that came."""
     if outage is None:
         not_checked("that an outage gives no wrong answers", "Override the fixture outage")
     async with outage(storage):
         started = [asyncio.ensure_future(call()) for call in calls.values()]
-        await asyncio.wait(started, timeout=OUTAGE_SECONDS)
+        _, waiting = await asyncio.wait(started, timeout=OUTAGE_SECONDS)
     with noting("After the outage, each call has to end and the same storage object has to work again."):
         async with asyncio.timeout(PATIENCE):
             outcomes = await asyncio.gather(*started, return_exceptions=True)
             while not await _works(storage):  # noqa: ASYNC110 - a storage has no event for this
                 await asyncio.sleep(0.1)
     # The queue takes a CorruptRecordError for an answer about the record, and does not ask again.
-    return {
+    answers = {
         name: outcome
         for name, outcome in zip(calls, outcomes, strict=True)
         if not isinstance(outcome, Exception) or isinstance(outcome, CorruptRecordError)
     }
+    yield answers
+    if not waiting and len(answers) == len(calls):
+        not_checked(
+            "an outage, because no call has noticed it", "Let the fixture outage cut off every connection"
+        )
 
 
 async def _works(storage: QueueStorage) -> bool:
@@ -166,12 +172,13 @@ class ReadsArea(ContractBase):
             for one in storage, reference:
                 await one.apply([Save(_READY), Save(_WAITING)])
                 await _store_step_and_entry(one, _declared(storage))
-            answers = await _answers_in_outage(outage, storage, _reads(storage, _declared(storage)))
-
-            expected = _reads(reference, _declared(storage))
-            wrong = {name: answer for name, answer in answers.items() if answer != await expected[name]()}
-            assert not wrong, "let the error of the store through: the queue believes these answers"
-            await _assert_current(storage, reference)
+            reads, expected = (_reads(one, _declared(storage)) for one in (storage, reference))
+            async with _answers_in_outage(outage, storage, reads) as answers:
+                wrong = {name: answer for name, answer in answers.items() if answer != await expected[name]()}
+                assert not wrong, (
+                    "these reads gave wrong answers in the outage; raise the store's error instead"
+                )
+                await _assert_current(storage, reference)
 
     @pytest.mark.asyncio
     async def test_a_write_in_an_outage(self, open_storage: OpenStorage, outage: CauseOutage | None) -> None:
@@ -179,7 +186,8 @@ class ReadsArea(ContractBase):
         changes = [Save(_WAITING)]
         async with open_storage() as storage:
             await storage.save(_READY)
-            if not await _answers_in_outage(outage, storage, {"apply": partial(storage.apply, changes)}):
-                await storage.apply(changes)
-
-            assert await storage.get_all() == [_READY, _WAITING], "apply has returned, so the list is stored"
+            write = partial(storage.apply, changes)
+            async with _answers_in_outage(outage, storage, {"apply": write}) as answers:
+                if not answers:
+                    await write()
+                assert await storage.get_all() == [_READY, _WAITING], "apply has returned without storing"

@@ -6,6 +6,7 @@ import sys
 from collections import defaultdict
 from typing import NoReturn
 
+import attrs
 import pytest
 
 from durable_queue.storage import Capability
@@ -15,27 +16,38 @@ _NEVER_CHECKED = (
     '"What the tests do not check" in the storage contract.'
 )
 
+_KILL_TEST = "test_a_killed_queue_is_taken_over"
 
-class Gap(pytest.skip.Exception):  # type: ignore[misc, name-defined]  # pytest has no other name for it
-    """A skip that the report lists. A plain skip says that a test does not apply, and is not listed.
 
-    Attributes:
-        undeclared: the capability whose absence is the reason, or None.
-    """
+class _GapError(Exception):
+    """The cause of a skip that the report lists. Any other skip says that a test does not apply."""
 
-    def __init__(self, reason: str, *, undeclared: Capability | None = None) -> None:
-        super().__init__(reason)
+    def __init__(self, undeclared: Capability) -> None:
         self.undeclared = undeclared
+
+
+def skip_and_report(reason: str, *, undeclared: Capability = Capability.NONE) -> NoReturn:
+    """Skip the test. The report lists the reason, or else only the name of the capability that is not declared."""
+    raise pytest.skip.Exception(reason) from _GapError(undeclared)
 
 
 def not_checked(what: str, remedy: str) -> NoReturn:
     """Skip the test, and say which fixture or setting would run it."""
-    raise Gap(f"Not checked: {what}. {remedy}.")
+    skip_and_report(f"Not checked: {what}. {remedy}.")
 
 
 def lacks(what: str, loss: str) -> NoReturn:
     """Skip the test of something optional that the adapter does without, and say what its users lose."""
-    raise Gap(f"Lacks {what}. {loss}.")
+    skip_and_report(f"Lacks {what}. {loss}.")
+
+
+@attrs.define
+class _Findings:
+    """What the report says about one test class."""
+
+    reasons: set[str] = attrs.Factory(set)
+    undeclared: Capability = Capability.NONE
+    has_word_on_kill: bool = False
 
 
 class Report:
@@ -45,31 +57,41 @@ class Report:
 
     def __init__(self, contract: type) -> None:
         self._contract = contract
-        self._reasons: dict[str, set[str]] = defaultdict(set)
-        self._undeclared: dict[str, Capability] = defaultdict(lambda: Capability.NONE)
+        self._classes: dict[str, _Findings] = defaultdict(_Findings)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_makereport(self, item: pytest.Item, call: pytest.CallInfo[None]) -> None:
-        if call.when != "call" or call.excinfo is None or not isinstance(item, pytest.Function):
+        if call.when == "teardown" or not isinstance(item, pytest.Function):
             return
-        error, test_class = call.excinfo.value, item.nodeid.partition(f"::{item.name}")[0]
-        if isinstance(error, Gap) and error.undeclared:
-            self._undeclared[test_class] |= error.undeclared
-        elif isinstance(error, Gap):
-            self._reasons[test_class].add(str(error))
-        elif isinstance(item.instance, self._contract) and item.function.__doc__:
+        if not isinstance(item.instance, self._contract):
+            return
+        findings = self._classes[item.nodeid.partition(f"::{item.name}")[0]]
+        error = call.excinfo and call.excinfo.value
+        if isinstance(error, pytest.skip.Exception):
+            if not isinstance(gap := error.__cause__, _GapError):
+                return
+            findings.undeclared |= gap.undeclared
+            if not gap.undeclared:
+                findings.reasons.add(str(error))
+        elif error and call.when == "call" and item.function.__doc__:
             error.add_note(f"Expected by {item.function.__doc__.strip()}")
+        findings.has_word_on_kill |= call.when == "call" and item.originalname == _KILL_TEST
 
     def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> None:
+        # Under pytest-xdist only the workers load this plugin, and each sees a part of the tests.
+        is_worker = hasattr(terminalreporter.config, "workerinput")
         lines = []
-        for test_class in sorted({*self._reasons, *self._undeclared}):
-            lines += [test_class, *(f"  {reason}" for reason in sorted(self._reasons[test_class]))]
-            if names := ", ".join(str(one.name) for one in self._undeclared[test_class]):
-                lines.append(f"  Not declared, and so not checked: {names}.")
+        for test_class, findings in self._classes.items():
+            gaps = sorted(findings.reasons)
+            if not (findings.has_word_on_kill or is_worker):
+                gaps.append(f"Not checked: that a queue survives a kill. Let {_KILL_TEST} run.")
+            if names := ", ".join(str(one.name) for one in findings.undeclared):
+                gaps.append(f"Not declared, and so not checked: {names}.")
+            if gaps:
+                lines += [test_class, *(f"  {gap}" for gap in gaps)]
         text = "\n".join([*lines, _NEVER_CHECKED])
-        if hasattr(terminalreporter.config, "workerinput"):
-            # Under pytest-xdist only the workers load this plugin, and only their stderr reaches the terminal.
-            sys.stderr.write(f"\n{text}\n")
+        if is_worker:
+            sys.stderr.write(f"\n{text}\n")  # a worker's stdout does not reach the terminal
         else:
             terminalreporter.section("what the storage contract has not checked")
             terminalreporter.line(text)

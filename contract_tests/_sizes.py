@@ -159,7 +159,9 @@ class SizesArea(ContractBase):
         async with open_storage() as storage:
             needs(storage, Capability.ATOMIC)
             if self.max_changes < LONGEST_LIST:
-                not_checked("a task with ten thousand dependents", "Raise max_changes")
+                not_checked(
+                    "a task with ten thousand dependents", "If a list may be that long, remove max_changes"
+                )
             waiting = [in_status(TaskStatus.WAITING, name, depends_on=("root",)) for name in names]
             tasks = [make_task("root"), *waiting]
             unchanged = Preconditions(

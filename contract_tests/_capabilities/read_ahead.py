@@ -124,7 +124,7 @@ class AheadArea(ContractBase):
         async with open_storage() as storage:
             needs(storage, Capability.READ_AHEAD)
             if self.max_text_bytes < len(huge.payload_text):
-                not_checked("read_ahead with payloads of 5 MiB", "Raise max_text_bytes")
+                not_checked("read_ahead with payloads of 5 MiB", "If they fit, remove max_text_bytes")
             await fill(storage, huge, *tasks)
             for left in ([huge, *tasks], tasks):
                 for limit in (2, 100):

@@ -231,7 +231,7 @@ class RecordsArea(ContractBase):
                 await storage.save(task)
                 stored = await storage.get(task.id)
             except Exception as error:  # noqa: BLE001 - an adapter that is older than these values may raise anything
-                lacks(f"NaN ({error!r})", "A task with NaN or an infinity cannot be stored")
+                lacks(f"NaN ({error!r})", "A task with such a value fails; store to_json() or the texts")
         assert_same(stored, task)
 
     @pytest.mark.asyncio

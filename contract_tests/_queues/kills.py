@@ -85,14 +85,20 @@ async def _die_while_writing(
 ) -> None:
     lists = [[Update(record) for record in _records(version, length, size)] for version in versions]
     async with open_storage() as storage:
-        threading.Timer(delay, die).start()
+        timer = threading.Timer(delay, die)
+        timer.daemon = True  # otherwise an error would end as a kill
+        timer.start()
         for changes in cycle(lists):
             await storage.apply(changes)
+            if versions == _LARGE:
+                await asyncio.sleep(0.5)  # a store that keeps readers out of a write lets the test look now
 
 
 async def _shows_large_list(storage: QueueStorage) -> bool:
-    first = await storage.get("t0")
-    return first is None or str(first.group) in _LARGE
+    with suppress(Exception):  # a store may refuse a read during the write
+        first = await storage.get("t0")
+        return first is None or str(first.group) in _LARGE
+    return False
 
 
 async def _count_versions(storage: QueueStorage) -> list[int]:
@@ -124,7 +130,8 @@ class KillsArea(ContractBase):
             stored = await storage.get_all()
             statuses = [record.status.value for record in stored]
             assert sorted(statuses) == ["completed", "running", "waiting"], (
-                "the killed queue had stored these statuses. Does open_in_process open the store of open_storage?"
+                f"expected one completed, one running and one waiting task after the kill, but found {statuses}. "
+                "Is each write committed at once? Does open_in_process open the store of open_storage?"
             )
             async with DurableQueue(storage, tasks=[_note_process], stop_grace=0) as queue:
                 ran_in = await queue.result(stored[statuses.index("waiting")].id, timeout=PATIENCE)
@@ -175,8 +182,11 @@ class KillsArea(ContractBase):
             if Capability.SHARED in capabilities_of(storage):
                 # A pipeline without a transaction is torn only for a moment, after its first record shows.
                 size = min(_LARGE_BYTES, self.max_text_bytes) // length
-                await write(_LARGE, length, size, PATIENCE, kill_when=partial(_shows_large_list, storage))
+                with noting(f"If a list cannot have {size * length:,} bytes, lower max_text_bytes."):
+                    await write(_LARGE, length, size, PATIENCE, kill_when=partial(_shows_large_list, storage))
                 await self._assert_whole(storage, length)
+                if self.max_text_bytes < _LARGE_BYTES:
+                    not_checked("a kill in a list of 14 MB", "If such a list fits, remove max_text_bytes")
 
     async def _assert_whole(self, storage: QueueStorage, length: int) -> None:
         with noting("A process was killed in apply. Write each list in one transaction of the store."):

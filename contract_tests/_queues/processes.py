@@ -17,7 +17,7 @@ _KILLED = 86
 
 _ADVICE = (
     "The fixture open_in_process must return something that another process can unpickle and call, "
-    "such as functools.partial(MyStorage, address)."
+    "such as functools.partial(MyStorage, address) with a class from a module that it can import."
 )
 
 

@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from contract_tests import _compat
-from contract_tests._base import PATIENCE, ContractBase, OpenStorage, WriteMarker, needs, noting
+from contract_tests._base import PATIENCE, ContractBase, OpenStorage, WriteMarker, ids, needs, noting
 from contract_tests._capabilities.markers import needs_markers
 from contract_tests._capabilities.steps import needs_steps
 from contract_tests._report import not_checked
@@ -146,7 +146,7 @@ class WorkflowsArea(ContractBase):
             async with _queue(storage) as queue:
                 first = await queue.enqueue(_add.bind(1, 1), group="g", in_order=True, delay=3600)
                 second = await queue.enqueue(_add.bind(2, 2), group="g", in_order=True)
-                assert (await queue.drain(timeout=PATIENCE)).waiting == 1
+                assert ids(await storage.get_by_status(TaskStatus.WAITING)) == [second]
                 await queue.reschedule(first, delay=0)
                 assert await queue.result(second, timeout=PATIENCE) == 4
 
@@ -185,7 +185,7 @@ class WorkflowsArea(ContractBase):
         """C16.5: with SHARED, an idle consumer runs what another queue enqueues."""
         await self._needs_two_connections(open_storage)
         async with open_storage() as first, open_storage() as second, _queue(first) as consumer:
-            await consumer.drain(timeout=PATIENCE)
+            await _result(consumer, _add.bind(1, 1))
             async with _queue(second, start=False) as other:
                 job = await other.enqueue(_add.bind(1, 2))
             assert await consumer.result(job, timeout=PATIENCE) == 3

@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -268,10 +269,14 @@ class SharedJsonFileStorage(AtomicJsonFileStorage):
             self._catch_up()
             return super()._commit(change)
 
-    def _lock_file(self) -> BinaryIO:
+    @contextmanager
+    def _lock_file(self) -> Iterator[None]:
         while (lock := _try_lock(f"{self._path}.write")) is None:
             time.sleep(0.002)
-        return lock
+        try:
+            yield
+        finally:
+            _unlock(lock)
 
     def _catch_up(self) -> None:
         # A file that was there and is gone raises an error. It must not count as an empty store.
@@ -298,7 +303,7 @@ class SharedJsonFileStorage(AtomicJsonFileStorage):
 
     async def release_consumer(self) -> None:
         if self._consumer_lock is not None:
-            self._consumer_lock.close()
+            _unlock(self._consumer_lock)
             self._consumer_lock = None
 
     async def close(self) -> None:
@@ -348,7 +353,7 @@ def _replace_file(path: Path, data: bytes) -> None:
 
 
 def _try_lock(path: str) -> BinaryIO | None:
-    """Return a locked file, or None if it is locked already. The lock ends with the file or its process."""
+    """Return a locked file, or None if it is locked already. The system ends the lock with its process."""
     file = Path(path).open("ab")  # noqa: SIM115 - the caller closes it
     try:
         if sys.platform == "win32":
@@ -365,3 +370,11 @@ def _try_lock(path: str) -> BinaryIO | None:
             raise
         return None
     return file
+
+
+def _unlock(file: BinaryIO) -> None:
+    if sys.platform != "win32":
+        import fcntl  # noqa: PLC0415 - Windows lacks it
+
+        fcntl.flock(file, fcntl.LOCK_UN)  # closing alone would leave the lock with a forked child
+    file.close()

@@ -1,5 +1,6 @@
 """The adapter that the how-to builds keeps the contract."""
 
+import os
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -7,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from contract_tests import OpenStorage, QueueStorageContract, make_task
-from docs.examples.json_file_storage import JsonFileStorage, SharedJsonFileStorage
-from durable_queue import QueueStorage, StorageError
+from docs.examples.json_file_storage import AtomicJsonFileStorage, JsonFileStorage, SharedJsonFileStorage
+from durable_queue import QueueInUseError, QueueStorage, StorageError
 from tests.storage.contract.variants import without_queries
 
 pytestmark = pytest.mark.slow
@@ -23,6 +24,15 @@ class TestJsonFileStorage(QueueStorageContract):
     @pytest.fixture
     def open_storage(self, tmp_path: Path) -> OpenStorage:
         return lambda: JsonFileStorage(tmp_path / "queue.json")
+
+
+@without_queries
+class TestAtomicJsonFileStorage(TestJsonFileStorage):
+    max_changes = 100
+
+    @pytest.fixture
+    def open_storage(self, tmp_path):
+        return partial(AtomicJsonFileStorage, tmp_path / "queue.json")
 
 
 class TestSharedJsonFileStorage(QueueStorageContract):
@@ -71,3 +81,15 @@ async def test_an_adapter_that_ignores_after_is_told(tmp_path):
         await storage.save(make_task())
         with pytest.raises(StorageError, match=r"IgnoresAfter.*ignores `after`"):
             await storage.count_by_status()
+
+
+@pytest.mark.skipif(os.name == "nt", reason="it has no fork")
+async def test_a_copy_of_the_locked_file_does_not_keep_the_lock(tmp_path):
+    """A forked child has such a copy."""
+    async with SharedJsonFileStorage(tmp_path / "queue.json") as storage:
+        await storage.acquire_consumer()
+        with os.fdopen(os.dup(storage._consumer_lock.fileno())):
+            await storage.release_consumer()
+            await storage.acquire_consumer()
+            with pytest.raises(QueueInUseError):
+                await storage.acquire_consumer()

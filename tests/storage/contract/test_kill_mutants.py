@@ -28,7 +28,7 @@ async def run(test, open_storage, open_in_process=None, **flags):
 @pytest.mark.parametrize(
     ("mutant", "test", "words"),
     [
-        (killed.WritesOnlyInClose, TAKEN_OVER, "the killed queue had stored these statuses"),
+        (killed.WritesOnlyInClose, TAKEN_OVER, "Is each write committed at once"),
         (killed.DoesNotRenew, LIVE_LOCK, "renew a lease before it ends"),
         (killed.LocksOnlyItsProcess, LIVE_LOCK, "Keep the lock in the store"),
         pytest.param(
@@ -38,6 +38,7 @@ async def run(test, open_storage, open_in_process=None, **flags):
             marks=pytest.mark.skipif(os.name == "nt", reason="Windows deletes no open file"),
         ),
         (killed.HasNoTransaction, WHOLE_LIST, "Write each list in one transaction"),
+        (killed.RefusesUpdates, WHOLE_LIST, "the other process has failed"),
         (killed.SendsAPipeline, WHOLE_LIST, "Write each list in one transaction"),
     ],
 )

@@ -57,7 +57,7 @@ def run(pytester, monkeypatch):
     monkeypatch.setenv("PYTEST_PLUGINS", "pytest_asyncio.plugin,xdist.plugin")
     pytester.makeini("[pytest]\nasyncio_default_fixture_loop_scope = function\nfilterwarnings = error\n")
     pytester.makepyfile(test_simple=TESTS)
-    return lambda *options: pytester.runpytest_subprocess("-q", "--tb=short", "-k", CHOSEN, *options)
+    return lambda *options: pytester.runpytest_subprocess("-q", "-rs", "--tb=short", "-k", CHOSEN, *options)
 
 
 @pytest.mark.slow
@@ -67,6 +67,17 @@ def test_a_run_says_what_a_failed_test_expected_and_what_it_has_not_checked(run)
     output.fnmatch_lines(["*= what the storage contract has not checked =*", *REPORT], consecutive=True)
     output.fnmatch_lines(["E   Expected by C11.2: releasing a lock that is not held does nothing."])
     output.no_fnmatch_line("E *It is no part of the contract*")
+    output.fnmatch_lines(["SKIPPED *[0-9]: Not checked: that a queue survives a kill. *"])
+    output.no_fnmatch_line("Expected by*")
+
+
+@pytest.mark.slow
+def test_a_run_that_leaves_out_the_kill_says_so(run):
+    report = [
+        "test_simple.py::TestSimple",
+        "  Not checked: that a queue survives a kill. Let test_a_killed* run.",
+    ]
+    run("-k", "test_an_empty_list").stdout.fnmatch_lines(report, consecutive=True)
 
 
 @pytest.mark.slow

@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
 import attrs
@@ -158,7 +158,7 @@ async def test_a_limit_on_one_statement_fails_unless_it_is_declared(run):
     test = "test_a_task_has_ten_thousand_dependents"
     with pytest.raises(StorageError, match="set max_changes"):
         await run(TakesShortStatements, test)
-    with pytest.raises(pytest.skip.Exception, match="Raise max_changes"):
+    with pytest.raises(pytest.skip.Exception, match="remove max_changes"):
         await run(TakesShortStatements, test, flags={"max_changes": 8_000})
 
 
@@ -170,7 +170,7 @@ async def test_an_empty_answer_in_an_outage_fails(run, read):
                 raise ConnectionError
             return attrs.evolve(await call(), tasks=[]) if name == "read_ahead" else None
 
-    with pytest.raises(AssertionError, match=rf"(?s)let the error of the store through.*'{read}'"):
+    with pytest.raises(AssertionError, match=rf"(?s)wrong answers in the outage.*'{read}'"):
         await run(Swallows, "test_a_read_in_an_outage")
 
 
@@ -213,13 +213,20 @@ async def test_a_call_may_raise_or_wait_in_an_outage(run, monkeypatch, right, te
 @pytest.mark.parametrize(
     ("mutant", "test", "words"),
     [
-        (BlamesTheRecord, "test_a_read_in_an_outage", "let the error of the store through"),
-        (LosesAWrite, "test_a_write_in_an_outage", "apply has returned, so the list is stored"),
+        (BlamesTheRecord, "test_a_read_in_an_outage", "wrong answers in the outage"),
+        (LosesAWrite, "test_a_write_in_an_outage", "apply has returned without storing"),
     ],
 )
 async def test_a_wrong_outcome_of_an_outage_fails(run, mutant, test, words):
     with pytest.raises(AssertionError, match=words):
         await run(mutant, test)
+
+
+@pytest.mark.parametrize("test", ["test_a_read_in_an_outage", "test_a_write_in_an_outage"])
+async def test_an_outage_without_effect_is_reported(run, monkeypatch, test):
+    monkeypatch.setattr(_reads, "OUTAGE_SECONDS", 60)
+    with pytest.raises(pytest.skip.Exception, match="no call has noticed it"):
+        await run(Remote, test, outage=lambda storage: nullcontext())
 
 
 async def test_a_storage_that_never_reconnects_fails(run, short_patience):

@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import ClassVar
 
 from docs.examples.json_file_storage import SharedJsonFileStorage
-from durable_queue import QueueInUseError
+from durable_queue import QueueInUseError, Update
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue_sqlite import SqliteQueueStorage
 
@@ -96,6 +96,7 @@ class HasNoTransaction(_AroundSqlite):
     async def apply(self, changes):
         for change in changes:
             await super().apply([change])
+            await asyncio.sleep(0.002)  # the way to a server and back
 
 
 class SendsAPipeline(_AroundSqlite):
@@ -105,4 +106,11 @@ class SendsAPipeline(_AroundSqlite):
         if sum(len(change.task.payload_text) for change in changes) > 4_000_000:
             await super().apply(changes[:1])
             await asyncio.Event().wait()
+        await super().apply(changes)
+
+
+class RefusesUpdates(_AroundSqlite):
+    async def apply(self, changes):
+        if isinstance(changes[0], Update):
+            raise OSError("no update is taken")
         await super().apply(changes)
