@@ -160,7 +160,8 @@ class ContractBase:
     def lose_claim(self) -> LoseClaim | None:
         """Return an async function that takes the consumer lock from an open storage object, or None.
 
-        It does what can happen to the lock while its process lives, such as ending the connection that holds it.
+        It does what can happen to the lock while its process lives, such as ending the connection that holds it,
+        or letting its lease expire. Afterwards nobody holds the lock.
         """
         return None
 
@@ -225,11 +226,13 @@ class Listener(StorageListener):
 
     Attributes:
         losses: how often `lock_lost` was called.
+        stays_open: whether the last of those calls said that the storage can still be used.
         announced: what was passed to `announce`.
     """
 
     def __init__(self, storage: QueueStorage) -> None:
         self.losses = 0
+        self.stays_open = False
         self.announced: list[ExternalChanges] = []
         storage.consumer_listener = self
 
@@ -239,8 +242,9 @@ class Listener(StorageListener):
     def announce(self, changes: ExternalChanges) -> None:
         self.announced.append(changes)
 
-    def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:  # noqa: ARG002 - either is allowed
+    def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:
         self.losses += 1
+        self.stays_open = stays_open
         return lambda: False
 
 

@@ -13,7 +13,7 @@ from durable_queue.storage import Capability
 
 _NEVER_CHECKED = (
     "No test can check a loss of power or the speed of a query. For the whole list, see "
-    '"What the tests do not check" in the storage contract.'
+    '"What the tests do not check" in docs/maintainers/storage-contract.md.'
 )
 
 _KILL_TEST = "test_a_killed_queue_is_taken_over"

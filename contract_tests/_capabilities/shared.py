@@ -1,16 +1,27 @@
-"""`Capability.SHARED`: the consumer learns what other connections write (C11.6, C11.7)."""
+"""`Capability.SHARED`: other connections can write, and the consumer learns of it (C11.6, C11.7)."""
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 from itertools import product
 
 import pytest
 
 from contract_tests import _compat
-from contract_tests._base import ContractBase, OpenStorage, fill, in_status, make_task, needs
-from durable_queue import TaskStatus, Update
-from durable_queue.storage import Capability
+from contract_tests._base import (
+    PATIENCE,
+    ContractBase,
+    OpenStorage,
+    fill,
+    in_status,
+    make_task,
+    needs,
+    noting,
+)
+from durable_queue import TaskAlreadyExistsError, TaskNotFoundError, TaskStatus, Update
+from durable_queue.storage import Capability, Preconditions, WriteConflictError
 
 
 class SharedArea(ContractBase):
@@ -76,3 +87,22 @@ class SharedArea(ContractBase):
             await first.acquire_consumer()
 
             assert await first.changes_elsewhere() == ["waits"]
+
+    @pytest.mark.asyncio
+    async def test_a_refused_write_blocks_no_other_object(self, open_storage: OpenStorage) -> None:
+        """C1.2: a write that raises has ended its transaction, so that another object can write the same records."""
+        await self._needs_two_connections(open_storage)
+        is_gone = Preconditions(statuses={"task": {None}})
+        async with open_storage() as first, open_storage() as second:
+            await first.save(make_task())
+            for refused in (
+                partial(first.save, make_task(priority=1)),
+                partial(first.apply, [Update(make_task()), Update(make_task("gone"))]),
+                partial(first.apply, [Update(make_task(), preconditions=is_gone)]),
+            ):
+                with suppress(TaskAlreadyExistsError, TaskNotFoundError, WriteConflictError):
+                    await refused()
+                with noting("Another object's write was refused just before. Roll its transaction back."):
+                    # Shorter than the time after which servers end such a transaction by themselves.
+                    async with asyncio.timeout(PATIENCE / 3):
+                        await second.update(make_task())

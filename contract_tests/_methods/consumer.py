@@ -144,3 +144,42 @@ class ConsumerArea(ContractBase):
 
             assert queue.losses == 1
             assert await second.get("task") == make_task()
+
+    @pytest.mark.asyncio
+    async def test_a_lost_claim_is_not_released(
+        self, open_storage: OpenStorage, lose_claim: LoseClaim | None
+    ) -> None:
+        """C11.2, C11.8: an object that has lost the lock does not release that of the next holder."""
+        lose = self._needs_lose_claim(lose_claim)
+        async with open_storage() as second, open_storage() as third:
+            async with open_storage() as first:
+                await first.acquire_consumer()
+                await lose(first)
+                await second.acquire_consumer()
+                with suppress(Exception):  # its connection may be gone
+                    await first.release_consumer()
+            with pytest.raises(QueueInUseError):
+                await third.acquire_consumer()
+
+    @pytest.mark.asyncio
+    async def test_a_standby_gets_the_claim_back(
+        self, open_storage: OpenStorage, lose_claim: LoseClaim | None
+    ) -> None:
+        """C11.8: after `notify_lock_lost(stays_open=True)` the object inserts and takes the lock like a new one."""
+        lose = self._needs_lose_claim(lose_claim)
+        async with open_storage() as first, open_storage() as second:
+            await first.save(make_task())
+            await first.acquire_consumer()
+            queue = Listener(first)
+            await lose(first)
+            await second.acquire_consumer()
+            await _write(first, queue)
+            if not queue.stays_open:
+                pytest.skip("after the loss of its lock, a queue on this adapter does not stand by")
+
+            # The queue does not release a lock that it has lost.
+            await first.save(make_task("new"))
+            await second.release_consumer()
+            await first.acquire_consumer()
+            await first.delete("task")
+            assert ids(await second.get_all()) == ["new"]

@@ -114,7 +114,7 @@ class KillsArea(ContractBase):
         has_lock = await _gets_lock(storage, 1.2 * self.max_lease_seconds)
         assert has_lock, (
             f"the lock of a killed process has not ended after {self.max_lease_seconds} s, so no queue can start. "
-            "If your lease is longer, set max_lease_seconds in the test class."
+            "If your lease is longer, set max_lease_seconds in the test class. That process had another time zone."
         )
         await storage.release_consumer()
 

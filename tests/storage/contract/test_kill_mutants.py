@@ -47,9 +47,10 @@ async def test_a_mutant_fails(tmp_path, mutant, test, words):
         await run(test, partial(mutant, tmp_path / "store"))
 
 
-async def test_a_lock_without_end_fails(tmp_path):
-    with pytest.raises(AssertionError, match=r"has not ended after 0\.2 s.*set max_lease_seconds"):
-        await run(TAKEN_OVER, partial(killed.HasALockWithoutEnd, tmp_path / "store"), max_lease_seconds=0.2)
+@pytest.mark.parametrize("mutant", [killed.HasALockWithoutEnd, killed.LeasesByLocalTime])
+async def test_a_lock_that_outlasts_the_lease_fails(tmp_path, mutant):
+    with pytest.raises(AssertionError, match=r"has not ended after 0\.5 s.*set max_lease_seconds"):
+        await run(TAKEN_OVER, partial(mutant, tmp_path / "store"), max_lease_seconds=0.5)
 
 
 @pytest.mark.parametrize("test", [TAKEN_OVER, LIVE_LOCK])

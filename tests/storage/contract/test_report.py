@@ -46,7 +46,7 @@ REPORT = [
     "  Not checked: that a queue survives a kill. Override the fixture open_in_process.",
     "  Not checked: that an outage gives no wrong answers. Override the fixture outage.",
     "  Not declared, and so not checked: STEPS, METADATA.",
-    'No test can check a loss of power * "What the tests do not check" in the storage contract.',
+    'No test can check a loss of power * "What the tests do not check" in docs/maintainers/storage-contract.md.',
 ]
 
 

@@ -10,9 +10,20 @@ import pytest
 
 from contract_tests import QueueStorageContract, _reads
 from docs.examples.json_file_storage import SharedJsonFileStorage
-from durable_queue import CorruptRecordError, Delete, EncryptionError, Save, StorageError, TaskStatus, Update
+from durable_queue import (
+    CorruptRecordError,
+    Delete,
+    EncryptionError,
+    QueueInUseError,
+    Save,
+    StorageError,
+    TaskAlreadyExistsError,
+    TaskNotFoundError,
+    TaskStatus,
+    Update,
+)
 from durable_queue.serialization import JsonText
-from durable_queue.storage import Answer, ForwardingStorage, SaveEntry
+from durable_queue.storage import Answer, ForwardingStorage, SaveEntry, WriteConflictError
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.storage.contract.markers import mark_in_file
 
@@ -66,7 +77,7 @@ def run(tmp_path):
 @pytest.fixture
 def short_patience(monkeypatch):
     """For a mutant that makes a test wait for ever. It fails however short the wait is."""
-    for module in "_reads", "_queues.workflows":
+    for module in "_reads", "_queues.workflows", "_capabilities.shared":
         monkeypatch.setattr(f"contract_tests.{module}.PATIENCE", 1)
 
 
@@ -232,6 +243,81 @@ async def test_an_outage_without_effect_is_reported(run, monkeypatch, test):
 async def test_a_storage_that_never_reconnects_fails(run, short_patience):
     with pytest.raises(TimeoutError, match="the same storage object has to work again"):
         await run(NeverReconnects, "test_a_read_in_an_outage")
+
+
+@pytest.mark.parametrize("refusal", [TaskAlreadyExistsError, TaskNotFoundError, WriteConflictError])
+async def test_a_missing_rollback_fails(run, short_patience, refusal):
+    class DoesNotRollBack(ForwardingStorage):
+        transaction = asyncio.Lock()
+
+        async def forward(self, name, method, /, *args, **options):
+            if name in WRITES:
+                async with self.transaction:
+                    pass
+            try:
+                return await method(*args, **options)
+            except refusal:
+                await self.transaction.acquire()
+                raise
+
+    with pytest.raises(TimeoutError, match="Roll its transaction back"):
+        await run(DoesNotRollBack, "test_a_refused_write_blocks_no_other_object")
+
+
+class Leases(ForwardingStorage):
+    """A right adapter, whose lock is a name in `server`."""
+
+    server = None
+    has_lease = False
+
+    async def acquire_consumer(self):
+        if self.has_lease or self.server.get("holder"):
+            raise QueueInUseError("the lease has not ended")
+        self.server["holder"], self.has_lease = self, True
+
+    async def release_consumer(self):
+        if self.server.get("holder") is self:
+            del self.server["holder"]
+        self.has_lease = False
+
+    async def forward(self, name, method, /, *args, **options):
+        if name in WRITES and self.has_lease and self.server.get("holder") is not self:
+            self.lose()
+            raise StorageError("another queue has the lease")
+        return await method(*args, **options)
+
+    def lose(self):
+        self.has_lease = False
+        self.notify_lock_lost(stays_open=True)
+
+
+class ReleasesAnyLease(Leases):
+    async def release_consumer(self):
+        if self.has_lease:
+            self.server.clear()
+
+
+class WaitsForARelease(Leases):
+    def lose(self):
+        self.notify_lock_lost(stays_open=True)
+
+
+@pytest.mark.parametrize(
+    ("test", "mutant", "error"),
+    [
+        ("test_a_lost_claim_is_not_released", ReleasesAnyLease, pytest.fail.Exception),
+        ("test_a_standby_gets_the_claim_back", WaitsForARelease, StorageError),
+    ],
+)
+async def test_a_wrong_end_of_a_lease_fails(run, monkeypatch, test, mutant, error):
+    async def lose_claim(storage):
+        storage.server.clear()
+
+    monkeypatch.setattr(Leases, "server", {})
+    await run(Leases, test, lose_claim=lose_claim)
+    Leases.server.clear()
+    with pytest.raises(error):
+        await run(mutant, test, lose_claim=lose_claim)
 
 
 def dropping(kind=(), **fields):

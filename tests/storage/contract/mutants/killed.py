@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import os
 import threading
 import time
 from contextlib import suppress
@@ -53,6 +54,15 @@ class DoesNotRenew(RenewsItsLease):
 
     def _renew(self, is_released):
         pass
+
+
+class LeasesByLocalTime(DoesNotRenew):
+    seconds = 0.1
+
+    async def acquire_consumer(self):
+        await super().acquire_consumer()
+        local_now = time.time() + time.localtime().tm_gmtoff
+        os.utime(self._lease, (local_now, local_now))
 
 
 class LocksOnlyItsProcess(SharedJsonFileStorage):
