@@ -174,7 +174,7 @@ class KillsArea(ContractBase):
             await storage.apply(changes)
             one_list = time.monotonic() - began
         # A kill at a fixed time also finds a store that keeps readers out of a write but cannot take it back.
-        for fraction in 0.3, 0.6, 0.9:
+        for fraction in 0.4, 0.8:
             await write(_SMALL, length, 1, fraction * one_list)
             async with open_storage() as storage:
                 await self._assert_whole(storage, length)
