@@ -20,6 +20,7 @@ import attrs
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import Waiter
+from durable_queue.errors import CorruptRecordError
 from durable_queue.storage import PAGE_SIZE, pages
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import ReadyKey, can_be_claimed, is_eligible, ready_key
@@ -92,6 +93,17 @@ class ReadyWalk:
         self, tx: Transaction, limit: int, skipped: AbstractSet[str], types: Collection[str] | None
     ) -> list[StoredTask]:
         """Return what `ReadyCache.get` does."""
+        try:
+            return await self._search(tx, limit, skipped, types)
+        except CorruptRecordError:
+            # An adapter may raise this for a whole page of a walk. The tasks that `get_ready` names can still start.
+            self._last, self._searches_before_walk = None, len(self._waiters)
+            head = await self._storage.get_ready(tx.now, limit + len(self._waiters), types=types)
+            return [task for task in head if task.id not in self._waiters][:limit]
+
+    async def _search(
+        self, tx: Transaction, limit: int, skipped: AbstractSet[str], types: Collection[str] | None
+    ) -> list[StoredTask]:
         # An answer with only the tasks that this transaction has claimed would look like the end of the ready tasks,
         # and the claim would then recall a whole line.
         passed = {*skipped, *tx.records} if self._waiters else skipped

@@ -5,7 +5,7 @@ import asyncio
 import attrs
 import pytest
 
-from durable_queue import MemoryQueueStorage, QueueStorage, RateLimit, Save, TaskStatus
+from durable_queue import CorruptRecordError, MemoryQueueStorage, QueueStorage, RateLimit, Save, TaskStatus
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue.testing import crash
 from tests.engine.common import HOUR, SECOND, memory_only, record_of, run_all, tries
@@ -140,6 +140,25 @@ async def test_a_large_backlog_is_not_walked_for_a_few_last_runs(make_queue):
     assert len(await storage.inner.get_by_status(TaskStatus.RUNNING)) == 4
     assert storage.records < 1_000
     await crash(queue)
+
+
+@pytest.mark.parametrize("others", [0, 60])
+async def test_a_page_that_raises_for_an_unreadable_record_stops_no_claim(make_queue, others):
+    """S7.3: the adapter should leave that record out, but its own `get_ready` is enough to go on."""
+
+    class Raising(OwnQuery):
+        async def get_by_status(self, status, **options):
+            if status is TaskStatus.PENDING:
+                raise CorruptRecordError("is not JSON", task_id="bad")
+            return await super().get_by_status(status, **options)
+
+    storage = await after_a_crash(Raising, WAITING)
+    queue = make_queue(storage=storage, work=succeed, other=succeed, max_concurrent_tasks=4)
+    await queue.enqueue_all([Other()] * others, priority=-1)
+    await queue.start()
+    await settle()
+
+    assert (await storage.count_by_status())[TaskStatus.COMPLETED] == WAITING + others
 
 
 class Recovery:
