@@ -243,6 +243,10 @@ class Listener(StorageListener):
         self.announced.append(changes)
 
     def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            pytest.fail("call notify_lock_lost in the event loop; from a thread it does not stop the queue")
         self.losses += 1
         self.stays_open = stays_open
         return lambda: False

@@ -126,7 +126,8 @@ async def _answers_in_outage(
     yield answers
     if not waiting and len(answers) == len(calls):
         not_checked(
-            "an outage, because no call has noticed it", "Let the fixture outage cut off every connection"
+            "an outage, because no call has noticed it",
+            "Unless the adapter answers from memory, let the fixture outage cut off every connection",
         )
 
 

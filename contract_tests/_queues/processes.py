@@ -44,7 +44,7 @@ async def is_killed_in(
         call = pickle.dumps((function, arguments, seconds + 2 * PATIENCE))
     command = [sys.executable, "-c", f"from {__name__} import _main; _main()"]
     # Two machines may have different time zones, which a lease must not depend on.
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "TZ": "FAR-14"}
+    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path), "TZ": "Etc/GMT-14"}
     # The subprocesses of asyncio do not work in every event loop on Windows.
     with subprocess.Popen(command, stdin=subprocess.PIPE, env=environment) as process:  # noqa: ASYNC220, S603
         try:

@@ -2,6 +2,7 @@
 
 import os
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -14,6 +15,11 @@ pytestmark = pytest.mark.slow
 TAKEN_OVER = "test_a_killed_queue_is_taken_over"
 LIVE_LOCK = "test_a_live_lock_outlasts_a_dead_one"
 WHOLE_LIST = "test_a_kill_leaves_no_part_of_a_list"
+
+needs_time_zones = pytest.mark.skipif(
+    not Path("/usr/share/zoneinfo/Etc/GMT-14").exists(),
+    reason="the system does not know the other process's zone",
+)
 
 
 async def run(test, open_storage, open_in_process=None, **flags):
@@ -47,7 +53,9 @@ async def test_a_mutant_fails(tmp_path, mutant, test, words):
         await run(test, partial(mutant, tmp_path / "store"))
 
 
-@pytest.mark.parametrize("mutant", [killed.HasALockWithoutEnd, killed.LeasesByLocalTime])
+@pytest.mark.parametrize(
+    "mutant", [killed.HasALockWithoutEnd, pytest.param(killed.LeasesByLocalTime, marks=needs_time_zones)]
+)
 async def test_a_lock_that_outlasts_the_lease_fails(tmp_path, mutant):
     with pytest.raises(AssertionError, match=r"has not ended after 0\.5 s.*set max_lease_seconds"):
         await run(TAKEN_OVER, partial(mutant, tmp_path / "store"), max_lease_seconds=0.5)

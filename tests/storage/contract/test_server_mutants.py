@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
 
@@ -297,6 +298,13 @@ class ReleasesAnyLease(Leases):
             self.server.clear()
 
 
+class NotifiesInItsThread(Leases):
+    def lose(self):
+        self.has_lease = False
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(self.notify_lock_lost, stays_open=True).result()
+
+
 class WaitsForARelease(Leases):
     def lose(self):
         self.notify_lock_lost(stays_open=True)
@@ -307,6 +315,7 @@ class WaitsForARelease(Leases):
     [
         ("test_a_lost_claim_is_not_released", ReleasesAnyLease, pytest.fail.Exception),
         ("test_a_standby_gets_the_claim_back", WaitsForARelease, StorageError),
+        ("test_a_standby_gets_the_claim_back", NotifiesInItsThread, pytest.fail.Exception),
     ],
 )
 async def test_a_wrong_end_of_a_lease_fails(run, monkeypatch, test, mutant, error):
