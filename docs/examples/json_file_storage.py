@@ -366,7 +366,7 @@ def _try_lock(path: str) -> BinaryIO | None:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except OSError as error:
         file.close()
-        if not isinstance(error, BlockingIOError | PermissionError):
+        if sys.platform != "win32" and not isinstance(error, BlockingIOError):
             raise
         return None
     return file

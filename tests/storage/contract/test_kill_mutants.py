@@ -17,7 +17,7 @@ LIVE_LOCK = "test_a_live_lock_outlasts_a_dead_one"
 WHOLE_LIST = "test_a_kill_leaves_no_part_of_a_list"
 
 needs_time_zones = pytest.mark.skipif(
-    not Path("/usr/share/zoneinfo/Etc/GMT-14").exists(),
+    os.name == "nt" or not Path("/usr/share/zoneinfo/Etc/GMT-14").exists(),
     reason="the system does not know the other process's zone",
 )
 
