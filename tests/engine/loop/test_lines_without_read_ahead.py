@@ -136,10 +136,10 @@ async def test_a_large_backlog_is_not_walked_for_a_few_last_runs(make_queue):
     queue = make_queue(storage=storage, work=work, max_concurrent_tasks=4)
     await queue.start()
     await settle()
+    await crash(queue)
 
     assert len(await storage.inner.get_by_status(TaskStatus.RUNNING)) == 4
     assert storage.records < 1_000
-    await crash(queue)
 
 
 @pytest.mark.parametrize("others", [0, 60])
