@@ -11,10 +11,8 @@ from durable_queue._core.keys import Successors
 from durable_queue._core.precedence import Ahead
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
-from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
-from durable_queue.clock import EPOCH
 from durable_queue.storage._ordering import is_eligible, is_expired
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -27,8 +25,8 @@ class Claimer:
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
+        self._ready = parts.ready
         self._successors = Successors()
-        self._latest = EPOCH
 
     def free_slots(self, being_freed: int = 0, single: Batch | None = None) -> int:
         """Return how many tasks may be claimed now.
@@ -55,7 +53,7 @@ class Claimer:
             generation: `Timers.generation` from before the transaction's first read.
         """
         parts = self._parts
-        if parts.keyed.types:
+        if self._ready.keyed.types:
             await self._find_keys_in_use(tx)
         if batch.is_single:
             batch.claimed = await self._repeat_claim(tx, batch) if batch.claimed else []
@@ -71,20 +69,20 @@ class Claimer:
         if parts.services.cache.is_used and await self._complete_hits(tx, batch):
             return
         limits = parts.slots.limits(batch.attempts) if parts.limiter.is_limited else None
-        parts.precedence.begin_claims()
-        self._open_lines(tx, batch)
-        if limits is not None and parts.lines.waiters:
-            limits.hold_back_types(parts.lines.next_openings())
+        self._ready.precedence.begin_claims()
+        self._ready.open_lines(tx, self._running(batch))
+        if limits is not None and self._ready.lines.waiters:
+            limits.hold_back_types(self._ready.lines.next_openings())
         batch.claimed = await claim_next(
             tx,
             parts.batching.most_claims(free_slots),
-            parts.ready,
+            self._ready.cache,
             reason_to_park=parts.registry.reason_to_park,
             keeps_back=partial(self._keeps_back, tx, batch),
             limits=limits,
-            keyed=parts.keyed.claims(tx, limits) if limits and parts.keyed.types else None,
+            keyed=self._ready.keyed.claims(tx, limits) if limits and self._ready.keyed.types else None,
             without=parts.failed.claims if parts.failed.waiting else (),
-            lines=parts.lines,
+            lines=self._ready.lines,
             successors=self._successors,
             begin_resolving=None if parts.resolver is None else parts.resolver.begin,
         )
@@ -98,17 +96,6 @@ class Claimer:
         if wrote_only_outcomes and not parts.timers.was_woken_since(generation):
             parts.timers.nothing_is_ready(tx.now)
 
-    def _open_lines(self, tx: Transaction, batch: Batch) -> None:
-        """Open the lines whose causes may have ended."""
-        parts = self._parts
-        if parts.lines.waiters:
-            if tx.now < self._latest:
-                # The clock has gone back, so a part that a cleanup waits for may not be ready any more.
-                parts.lines.open_all()
-            parts.lines.open_due(microseconds(parts.clock))
-            parts.precedence.open_lines(tx, self._running(batch))
-        self._latest = tx.now
-
     def _running(self, batch: Batch, claimed: Sequence[StoredTask] = ()) -> Iterator[StoredTask]:
         """Yield the tasks that run once the outcomes of a batch and some claims are stored."""
         yield from (one.task for one in self._parts.slots.attempts.values() if one not in batch.attempts)
@@ -118,7 +105,7 @@ class Claimer:
         self, tx: Transaction, batch: Batch, task: StoredTask, claimed: Sequence[StoredTask] = ()
     ) -> bool:
         """Whether a ready task has to let another go first, once the outcomes and claims of a batch are stored."""
-        ahead = await self._parts.precedence.keeps_back(tx, task, self._running(batch, claimed))
+        ahead = await self._ready.precedence.keeps_back(tx, task, self._running(batch, claimed))
         if ahead is not None and ahead.why == "last_run":
             self._parts.log.waits_for_last_run(task, ahead.task)
         elif ahead is not None:
@@ -143,15 +130,15 @@ class Claimer:
         # After a refused write, tasks are tried one by one.
         if self._parts.failed.take_turn_without_hits() or self._parts.failed.waiting:
             return False
-        self._open_lines(tx, batch)
+        self._ready.open_lines(tx, self._running(batch))
         # A hit must not pass a task that may start, because that task may write one of the hit's files.
         return await complete_hits(
-            tx, self._parts.ready, self._parts.services.cache, self._parts.lines.first_open
+            tx, self._ready.cache, self._parts.services.cache, self._ready.lines.first_open
         )
 
     async def _find_keys_in_use(self, tx: Transaction) -> None:
         """Give the running tasks their keys. A storage may have dropped them, or a type was registered again."""
-        parts, keyed = self._parts, self._parts.keyed
+        parts, keyed = self._parts, self._ready.keyed
         for attempt in [
             attempt for attempt in parts.slots.attempts.values() if keyed.lacks_key(attempt.task)
         ]:
@@ -170,8 +157,8 @@ class Claimer:
         task = (await tx.get_many([refused.id])).get(refused.id)
         if task is None or task.id in parts.slots.attempts or is_expired(task, tx.now):
             return []
-        if parts.keyed.lacks_key(task):
-            task = await parts.keyed.with_key(tx, task)
+        if self._ready.keyed.lacks_key(task):
+            task = await self._ready.keyed.with_key(tx, task)
         is_running = task.status is TaskStatus.RUNNING and task.hand_off_reference is None
         if is_running and task.attempts == refused.attempts:
             # A storage that is not atomic has stored this much of the failed write.

@@ -25,11 +25,11 @@ from collections.abc import Callable
 from functools import partial
 
 from durable_queue._core.claims import HITS_PER_WRITE
-from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.loop.batch import Batch, Batching
 from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.storage_faults import Faults
@@ -61,7 +61,7 @@ class FailedWrites:
         batching: Batching,
         timers: Timers,
         slots: Slots,
-        ready: ReadyCache,
+        ready: ReadyIndexes,
         housekeeping: Housekeeping,
     ) -> None:
         self.singles: deque[Batch] = deque()
@@ -200,7 +200,7 @@ class FailedWrites:
     def restore(self, batch: Batch) -> None:
         """Keep the work of an unwritten batch for a later transaction."""
         self._housekeeping.restore()
-        self._ready.clear()
+        self._ready.note_failed_write()
         for attempt in batch.attempts:
             attempt.on_unwritten()
         if not batch.is_single:

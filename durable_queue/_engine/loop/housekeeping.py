@@ -8,16 +8,13 @@ from datetime import datetime
 
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
-from durable_queue._core.precedence import Precedence
-from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.recovery import replan_batch, review
 from durable_queue._core.reviving import revive_for
 from durable_queue._core.scheduling import TaskFactory, plan_next_runs
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.limits.keyed import KeyedReady
 from durable_queue._engine.loop.outcome_settings import OutcomeSettings
+from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.timers import HOUSEKEEPING_BATCH, Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
@@ -50,10 +47,7 @@ class Housekeeping:
         settings: OutcomeSettings,
         timers: Timers,
         *,
-        ready: ReadyCache,
-        keyed: KeyedReady,
-        lines: WaitingLines,
-        precedence: Precedence,
+        ready: ReadyIndexes,
         undeclared: UndeclaredSchedules,
         resolver: Resolver | None,
     ) -> None:
@@ -63,9 +57,6 @@ class Housekeeping:
         self._settings = settings
         self._timers = timers
         self._ready = ready
-        self._keyed = keyed
-        self._lines = lines
-        self._precedence = precedence
         self._undeclared = undeclared
         self._factories: dict[str, TaskFactory] = {}
         self._to_review: list[str] = []
@@ -93,13 +84,10 @@ class Housekeeping:
             inserted: the waiting tasks to review, if others have only inserted tasks; None after any other change.
         """
         if self._status.is_started:
-            self._ready.clear()
             if inserted is None:
-                self._keyed.clear()
-                self._lines.clear()
-                self._precedence.clear()
+                self._ready.clear()
             else:
-                self._keyed.expect_arrivals()
+                self._ready.note_arrivals()
                 self.review_later(inserted)
             self._timers.reset()
 

@@ -14,9 +14,6 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 import cattrs
 
-from durable_queue._core.precedence import Precedence
-from durable_queue._core.ready_cache import ReadyCache
-from durable_queue._core.waiting_lines import Waiter, WaitingLines
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
@@ -26,7 +23,6 @@ from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting, encryption_layer
 from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.limits.keyed import KeyedReady
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.loop.arrivals import Arrivals
@@ -37,6 +33,7 @@ from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.outages import Outages
 from durable_queue._engine.loop.outcome_settings import OutcomeSettings
+from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.task_log import TaskLog
@@ -96,9 +93,7 @@ class Parts(ABC):
         "hooks",
         "housekeeping",
         "interruptions",
-        "keyed",
         "limiter",
-        "lines",
         "lock",
         "log",
         "meter",
@@ -106,7 +101,6 @@ class Parts(ABC):
         "options",
         "outages",
         "pacer",
-        "precedence",
         "progress",
         "ready",
         "registry",
@@ -191,15 +185,7 @@ class Parts(ABC):
         )
 
         # What the worker has yet to write
-        self.lines = lines = WaitingLines(on_join=self._leave_out, on_recall=self._recall)
-        self.ready = ready = ReadyCache(storage, slots.most, slots.attempts, lines)
-        self.keyed = keyed = KeyedReady(registry, limiter.keyed_types, lines)
-        self.precedence = precedence = Precedence(
-            lines,
-            is_gated=limiter.is_gated,
-            runs_alone=limiter.runs_alone,
-            interruption_of=registry.interruption_of,
-        )
+        self.ready = ready = ReadyIndexes(storage, clock, registry, limiter, slots)
         self.undeclared = UndeclaredSchedules(clock)
         self.housekeeping = Housekeeping(
             status,
@@ -207,9 +193,6 @@ class Parts(ABC):
             settings,
             timers,
             ready=ready,
-            keyed=keyed,
-            lines=lines,
-            precedence=precedence,
             undeclared=self.undeclared,
             resolver=self.resolver,
         )
@@ -227,15 +210,8 @@ class Parts(ABC):
 
     def set_slots(self, count: int) -> None:
         """Have this many slots from now on; safe to call from any thread."""
-        self.ready.resize(count)
+        self.ready.cache.resize(count)
         self.slots.fix_count(count)
-
-    def _leave_out(self, waiter: Waiter) -> None:
-        self.ready.leave_out(waiter.id)
-
-    def _recall(self, waiter: Waiter) -> None:
-        self.ready.recall(waiter)
-        self.keyed.recall(waiter)
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

@@ -60,7 +60,7 @@ class Worker:
         parts.slots.stop()
         if parts.hooks.observer is not None:
             parts.hooks.observer.stopped()
-        for part in (parts.ready, parts.keyed, parts.lines, parts.precedence, parts.progress, parts.failed):
+        for part in (parts.ready, parts.progress, parts.failed):
             part.clear()
 
     @property
@@ -96,7 +96,7 @@ class Worker:
         if has_work:
             return Batch(parts.slots.take_ended(parts.batching.most_outcomes))
         if not parts.slots.attempts:
-            parts.ready.note_idle()
+            parts.ready.cache.note_idle()
         return None
 
     async def decide(self, batch: Batch, tx: Transaction) -> None:
@@ -113,7 +113,7 @@ class Worker:
 
     async def _conclude_attempts(self, batch: Batch, tx: Transaction) -> dict[str, StoredTask]:
         """Put the outcomes into the transaction, and return the tasks that have ended for good, by id."""
-        if batch.attempts and (self._parts.limiter.holds_back or self._parts.precedence.holds_back):
+        if batch.attempts and (self._parts.limiter.holds_back or self._parts.ready.precedence.holds_back):
             # Ready tasks may be waiting for these attempts to end.
             self._parts.timers.note_may_be_ready()
         settings, finished = self._parts.settings, {}
@@ -140,7 +140,7 @@ class Worker:
 
     def _may_affect_others(self, finished: dict[str, StoredTask], tx: Transaction) -> list[StoredTask]:
         """Return the finished tasks that may have dependents or unused inputs. Leaving out the others saves a read."""
-        childless = self._parts.ready.childless
+        childless = self._parts.ready.cache.childless
         # A task of this very transaction may depend on one that had no dependents until now.
         return [
             task
@@ -162,17 +162,9 @@ class Worker:
             self._claimer.note_stopping(tx.stopping)
         if parts.status.is_started:
             parts.timers.observe(tx)
-            parts.ready.observe(tx)
-            parts.precedence.observe(tx)
-            if parts.lines.waiters:
-                parts.lines.observe(tx)
-            if tx.records and (
-                parts.precedence.holds_back or (parts.lines.waiters and parts.lines.first_open)
-            ):
+            if parts.ready.observe(tx):
                 # The task that another was waiting for may have ended, or may be held now.
                 parts.timers.note_may_be_ready()
-            if parts.keyed.types:
-                parts.keyed.observe(tx)
             if parts.limiter.closings.counts:
                 parts.limiter.closings.observe(tx)
 

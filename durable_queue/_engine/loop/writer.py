@@ -427,7 +427,7 @@ class Writer:
 
         On the way, calls that will get no further try are failed, and the stored part of a half write is published.
         """
-        self._parts.ready.clear()
+        self._parts.ready.note_failed_write()
         self._fail_calls_if_locked(error)
         if batch is None:
             stored = await self._find_stored_calls(tx, calls, error)

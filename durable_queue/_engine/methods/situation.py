@@ -74,7 +74,7 @@ def _situation(parts: Parts) -> Situation:
     limits = parts.slots.limits()
 
     def obstacles(task: StoredTask) -> list[ExplanationReason]:
-        found = limits.obstacles(parts.keyed.known(task))
+        found = limits.obstacles(parts.ready.keyed.known(task))
         return [_reason(obstacle, now, parts) for obstacle in found]
 
     def failure_if_parked(task: StoredTask) -> TaskFailure | None:
@@ -92,7 +92,7 @@ def _situation(parts: Parts) -> Situation:
         has_handler=parts.registry.has_handler,
         parked_failure=failure_if_parked,
         obstacles=obstacles,
-        ahead_of=partial(parts.precedence.ahead_of, running=[one.task for one in parts.slots.running]),
+        ahead_of=partial(parts.ready.precedence.ahead_of, running=[one.task for one in parts.slots.running]),
         has_keyed_rate=parts.limiter.has_keyed_rate,
         outage=parts.outages.reason_for,
         refused_writes=_refused_writes(parts),

@@ -448,7 +448,7 @@ async def test_a_key_without_tasks_takes_no_memory(make):
     await queue.enqueue_all([Work(0), *map(Work, range(50))])
     await queue.start()
     await settle()
-    assert len(engine_of(queue).keyed.lanes["work"]._heads) == 1
+    assert len(engine_of(queue).ready.keyed.lanes["work"]._heads) == 1
 
 
 @atomic_only
