@@ -6,6 +6,8 @@ from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime
 from heapq import nsmallest
+from itertools import chain
+from math import ceil
 from typing import TYPE_CHECKING
 
 from durable_queue._core.outputs import argument_results
@@ -175,6 +177,7 @@ class _Search:
         self._limits = limits
         self._name = name
         self._lanes: Lanes | None = None
+        # By key, the first tasks of the lanes that were read; and the keys of those that may have further tasks.
         self._stored: dict[str, Sequence[StoredTask]] = {}
         self._has_more: set[str] = set()
         self._skipped = 0
@@ -203,35 +206,48 @@ class _Search:
                 return
 
     async def best(self, limit: int, without: Collection[str]) -> list[StoredTask]:
-        """Return the first tasks in ready order, of each key about as many as may start."""
+        """Return the first tasks in ready order, of each key about as many as may start.
+
+        It chooses among the tasks that were read so far. It then reads each lane that could hold a better task, and
+        chooses again, until no such lane is left.
+        """
         self._skipped = len(without)
-        await self._put_keys([task for task in self._made_ready() if task.limit_key is None])
-        made_ready = defaultdict(list)
-        for task in self._made_ready():
-            made_ready[task.limit_key or NO_LIMIT].append(task)
-        count = limit
+        made_ready = await self._made_ready_by_key()
+        most_new_lanes = limit
         while True:
-            found = {
+            candidates = {
                 key: self._best_of(key, made_ready.get(key, ()), limit, without)
                 for key in {*self._stored, *made_ready}
             }
             to_park = [task for task in self._to_park if task.id not in self._tx.records]
-            best = nsmallest(
-                limit, [*to_park, *(task for tasks in found.values() for task in tasks)], key=ready_key
-            )
+            best = nsmallest(limit, chain(to_park, *candidates.values()), key=ready_key)
             if self._lanes is None:
+                # The walk has read all tasks.
                 return best
+            # Once there are enough tasks, only one that comes before the last of them is better.
             before = ready_key(best[-1]) if len(best) == limit else None
-            deeper = [key for key in self._has_more if self._may_have_better(key, found[key], before)]
-            new = self._lanes.first_with_room(self._limits, count, before, self._stored)
+            deeper = [key for key in self._has_more if self._may_have_better(key, candidates[key], before)]
+            new = self._lanes.first_with_room(self._limits, most_new_lanes, before, self._stored)
             if not (deeper or new):
                 return best
-            # One more than can be claimed tells where the lane begins afterwards.
-            depths = [min(self._wanted(key), -(-limit // len(new))) + 1 for key in new]
-            await self._read(
-                self._lanes, deeper + new, max(depths + [2 * len(self._stored[key]) for key in deeper])
-            )
-            count = max(count, min(2 * count, READ_BATCH))
+            await self._read(self._lanes, deeper + new, self._depth(limit, deeper, new))
+            # Heads may be too early, so that many lanes turn out to have nothing. Doubling keeps the rounds few.
+            most_new_lanes = max(most_new_lanes, min(2 * most_new_lanes, READ_BATCH))
+
+    async def _made_ready_by_key(self) -> dict[str, list[StoredTask]]:
+        """Return the tasks that this transaction has made ready, which no read of the storage would find."""
+        await self._put_keys([task for task in self._made_ready() if task.limit_key is None])
+        by_key = defaultdict(list)
+        for task in self._made_ready():
+            by_key[task.limit_key or NO_LIMIT].append(task)
+        return by_key
+
+    def _depth(self, limit: int, deeper: Collection[str], new: Collection[str]) -> int:
+        """Return how many tasks to read of each lane: twice as many as before, and a new lane's share of the limit."""
+        doubled = [2 * len(self._stored[key]) for key in deeper]
+        # One more than can be claimed tells where the lane begins afterwards.
+        shares = [min(self._wanted(key), ceil(limit / len(new))) + 1 for key in new]
+        return max(doubled + shares)
 
     async def _read(self, lanes: Lanes, keys: Collection[str], depth: int) -> None:
         for key, tasks in (await lanes.read(self._tx, keys, depth)).items():
