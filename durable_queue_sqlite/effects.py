@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 import cattrs
 
-from durable_queue import QueueClock, TaskNotFoundError
+from durable_queue.clock import QueueClock
+from durable_queue.errors import TaskNotFoundError
 from durable_queue.serialization import JsonText
 from durable_queue.storage import KeysInUse, StoredStep
 from durable_queue.tasks import to_micros

@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Collection
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from durable_queue import BlockingQueue, DurableQueue, StoredTask
+from durable_queue.blocking import BlockingQueue
+from durable_queue.queue import DurableQueue
 from durable_queue.storage import KeysInUse, TaskFilter
 from durable_queue.submission import (
     Submission,
     TransactionReader,
 )
+from durable_queue.tasks import StoredTask
 from durable_queue.transactional import Enqueuer
 from durable_queue_sqlite._caller_transaction import (
     CallerTransaction,
