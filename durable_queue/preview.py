@@ -11,6 +11,7 @@ from durable_queue._core.rejoining import check_outdates_nothing
 from durable_queue._core.reopening import reopen, retry
 from durable_queue._core.rescheduling import reschedule
 from durable_queue._core.transaction import Transaction
+from durable_queue._options.enqueue import checked_reschedule_options
 from durable_queue._util.checks import check_id_or_group, check_name, instant_before
 from durable_queue.clock import Duration
 from durable_queue.storage import QueueStorage
@@ -68,6 +69,21 @@ class Preview:
         check_id_or_group(task_id, group)
         return await self._try(holding.release(self._tx, task_id, group))
 
+    async def reschedule(
+        self,
+        task_id: str,
+        *,
+        delay: Duration | None = None,
+        run_at: datetime | None = None,
+        priority: int | None = None,
+    ) -> str:
+        """See `DurableQueue.reschedule`. The extra run of a schedule gets the id ``"extra run"``."""
+        check_name(task_id, "task_id")
+        delay, run_at, priority = checked_reschedule_options(delay, run_at, priority)
+        return await self._try(
+            reschedule(self._tx, task_id, delay=delay, run_at=run_at, priority=priority, extra_id="extra run")
+        )
+
     async def purge(
         self,
         *,
@@ -97,11 +113,8 @@ class Preview:
 
 
 async def reschedule_in(preview: Preview, task_id: str, delay: timedelta | None, priority: int | None) -> str:
-    """Try out `DurableQueue.reschedule`. This is for the library's own modules."""
-    tx = preview._tx  # noqa: SLF001 - the same module
-    return await preview._try(  # noqa: SLF001 - as above
-        reschedule(tx, task_id, delay=delay, run_at=None, priority=priority, extra_id="extra run")
-    )
+    """Call `Preview.reschedule`. Release 0.6.0 had only this function."""
+    return await preview.reschedule(task_id, delay=delay, priority=priority)
 
 
 async def retry_keeping_time(

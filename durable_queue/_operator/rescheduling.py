@@ -11,7 +11,6 @@ from datetime import datetime, timedelta
 
 from durable_queue._operator.states import state_of
 from durable_queue.errors import TaskStateError
-from durable_queue.preview import reschedule_in
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -21,7 +20,7 @@ async def try_reschedule(
 ) -> list[StoredTask]:
     """Return the records that `reschedule` would store, or raise its refusal. The task or its extra run is first."""
     preview = queue.preview()
-    moved = await reschedule_in(preview, task_id, delay, priority)
+    moved = await preview.reschedule(task_id, delay=delay, priority=priority)
     return sorted(filter(None, preview.changes.values()), key=lambda task: task.id != moved)
 
 

@@ -1,5 +1,7 @@
 """What tools need of a queue: finding tasks, their neighbours, and dry runs."""
 
+from datetime import timedelta
+
 import pytest
 
 from durable_queue import TaskStateError, TaskStatus
@@ -57,6 +59,23 @@ async def test_a_preview_tells_what_the_calls_then_do(queue):
     assert await queue.get_tasks() == before
     assert await calls(queue) == answers == ["b1", 1, 1, True, 1, 1]
     assert preview.changes == {task.id: await queue.get_task(task.id) for task in before}
+
+
+async def test_a_preview_tells_what_reschedule_then_does(queue, clock):
+    """S6.10."""
+    await queue.retry("b1")
+    before, preview = await queue.get_task("b1"), queue.preview()
+    options = {"run_at": clock.now() + timedelta(hours=1), "priority": 3}
+
+    for target in preview, queue:
+        assert await queue.get_task("b1") == before
+        with pytest.raises(TaskStateError, match="has completed"):
+            await target.reschedule("a1", delay=0)
+        with pytest.raises(ValueError, match="not both"):
+            await target.reschedule("b1", delay=5, **options)
+        assert await target.reschedule("b1", **options) == "b1"
+
+    assert preview.changes == {"b1": await queue.get_task("b1")} != {"b1": before}
 
 
 async def test_held_tasks_and_the_way_to_reopen_one_are_data(queue):
