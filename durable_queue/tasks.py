@@ -289,7 +289,7 @@ class _BrokenRuleError(ValueError):
         return f"{self.field} {self.reason}"
 
 
-# No weak references: `transitions.freeze` requires that.
+# No weak references: `storage._copies.freeze` requires that.
 @attrs.frozen(kw_only=True, repr=False, weakref_slot=False)
 class StoredTask:
     """One task as it is stored: immutable, compared field by field, free of payload in its repr.

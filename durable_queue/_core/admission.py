@@ -23,7 +23,7 @@ from durable_queue._core.keys import Access, as_successor, find_holder, will_do_
 from durable_queue._core.ordering import NO_ORDER, is_in_line, last_member, placed_after
 from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._core.transitions import changed, freeze, thaw
+from durable_queue._core.transitions import changed
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
 from durable_queue._util.templates import renamed
 from durable_queue.capabilities import Capability
@@ -35,6 +35,7 @@ from durable_queue.errors import (
     why_not_stored,
 )
 from durable_queue.events import TaskEnqueued
+from durable_queue.storage._copies import freeze, thaw
 from durable_queue.storage._ordering import dependencies_first
 from durable_queue.tasks import StoredTask, TaskStatus
 

@@ -16,6 +16,7 @@ from durable_queue._core.failures import cancelled_failure, expired_failure
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
+from durable_queue.storage._copies import freeze, thaw
 from durable_queue.tasks import Children, StoredTask, TaskFailure, TaskStatus, kind_of, were_attempts_reset
 
 PENDING = TaskStatus.PENDING
@@ -335,85 +336,9 @@ def _begin_move(move: str, task: StoredTask, status: TaskStatus, now: datetime) 
     return copy
 
 
-class _Unfrozen:
-    """A mutable class with the slots of `StoredTask`, so that `freeze` can assign `__class__`.
-
-    `attrs.evolve` checks every field again, which costs as much as writing the record.
-    """
-
-    __slots__ = vars(StoredTask)["__slots__"]
-
-
 def changed(task: StoredTask, **changes: Any) -> StoredTask:
     """Return a record with other values in some fields; they are not checked, and instants have to be in UTC."""
     copy = thaw(task)
     for name, value in changes.items():
         setattr(copy, name, value)
     return freeze(copy)
-
-
-def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each field
-    """Return a mutable copy to pass to `freeze`; for the main path, at half the cost of `changed`."""
-    copy: Any = _Unfrozen()
-    copy.id = task.id
-    copy.type = task.type
-    copy.payload_text = task.payload_text
-    copy.status = task.status
-    copy.attempts = task.attempts
-    copy.retry_policy = task.retry_policy
-    copy.created_at = task.created_at
-    copy.updated_at = task.updated_at
-    copy.sequence = task.sequence
-    copy.next_attempt_at = task.next_attempt_at
-    copy.deduplication_key = task.deduplication_key
-    copy.idempotency_key = task.idempotency_key
-    copy.last_failure = task.last_failure
-    copy.cancel_requested = task.cancel_requested
-    copy.priority = task.priority
-    copy.depends_on = task.depends_on
-    copy.on_dependency_failure = task.on_dependency_failure
-    copy.group = task.group
-    copy.hand_off_reference = task.hand_off_reference
-    copy.hand_off_deadline = task.hand_off_deadline
-    copy.expires_at = task.expires_at
-    copy.result_text = task.result_text
-    copy.interruptions = task.interruptions
-    copy.payload_version = task.payload_version
-    copy.failures = task.failures
-    copy.held = task.held
-    copy.skipped = task.skipped
-    copy.schedule = task.schedule
-    copy.started_at = task.started_at
-    copy.name = task.name
-    copy.attempts_reset = task.attempts_reset
-    copy.key = task.key
-    copy.limit_key = task.limit_key
-    copy.parent_id = task.parent_id
-    copy.tolerated = task.tolerated
-    copy.children = task.children
-    copy.cancelled_with_parent = task.cancelled_with_parent
-    copy.metadata_text = task.metadata_text
-    copy.call_form = task.call_form
-    copy.payload_facts = task.payload_facts
-    copy.result_facts = task.result_facts
-    copy.is_input = task.is_input
-    copy.inherits_group = task.inherits_group
-    copy.turn = task.turn
-    copy.has_turn_time = task.has_turn_time
-    copy.behind = task.behind
-    copy.outlasts = task.outlasts
-    copy.held_with_owner = task.held_with_owner
-    copy.held_spawns = task.held_spawns
-    copy.runs_once = task.runs_once
-    copy.is_replacing = task.is_replacing
-    copy.in_order = task.in_order
-    copy.reached_front = task.reached_front
-    copy.has_ordered_owner = task.has_ordered_owner
-    return copy
-
-
-def freeze(copy: Any) -> StoredTask:
-    """Turn a copy from `thaw` into a record."""
-    copy.__class__ = StoredTask
-    record: StoredTask = copy
-    return record

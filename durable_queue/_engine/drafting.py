@@ -17,7 +17,7 @@ import attrs
 
 from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
-from durable_queue._core.transitions import changed, freeze, thaw
+from durable_queue._core.transitions import changed
 from durable_queue._core.turns import NO_TURN, Turn
 from durable_queue._engine.hooks import Enqueueing, Hooks
 from durable_queue._engine.notices import cache_skips_effect, outputs_bypass_wrapper, time_is_of_real_clock
@@ -32,14 +32,14 @@ from durable_queue._util.checks import AUTOMATIC, check_name
 from durable_queue._util.facts import facts_text
 from durable_queue._util.placeholders import placeholders_in
 from durable_queue.calls import Call, Output, source_of
-from durable_queue.clock import EPOCH, QueueClock, is_past_only_by_default
+from durable_queue.clock import QueueClock, is_past_only_by_default
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
+from durable_queue.storage._copies import BLANK, freeze, thaw
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, to_micros
 
 _UUID7_MARKS = 7 << 76 | 0b10 << 62
 _UUID7_RANDOM = (2**80 - 1) & ~(0xF << 76 | 0b11 << 62)
-_BLANK = StoredTask(id="-", type="-", created_at=EPOCH)
 
 
 @attrs.define
@@ -166,7 +166,7 @@ class Drafting:
         self._ids = _RandomIds(self._now, drafter.random_bytes)
         # The options of the last node, and a record that has them.
         self._options: dict[str, Any] | None = None
-        self._template = _BLANK
+        self._template = BLANK
 
     def name_of(
         self, call: Call[Any], inherited: dict[str, Any], parent_id: str | None, *, is_input: bool
@@ -205,7 +205,7 @@ class Drafting:
         if options is not self._options:
             # The tasks of a list share one dict, which is checked once.
             merged = options if self._shared is None else merged_options(self._shared, options)
-            self._template = changed(_BLANK, **fields_of(merged, self._now)) if merged else _BLANK
+            self._template = changed(BLANK, **fields_of(merged, self._now)) if merged else BLANK
             self._options = options
         record = thaw(self._template)
         if node.id is not None:
@@ -219,7 +219,7 @@ class Drafting:
         record.type, record.updated_at, record.parent_id = task_type.name, self._now, node.parent_id
         record.payload_version, record.inherits_group = task_type.version, node.inherits_group
         record.is_input = node.is_input and node.parent_id is None
-        record.retry_policy = options.get("retry_policy") or task_type.retry_policy or _BLANK.retry_policy
+        record.retry_policy = options.get("retry_policy") or task_type.retry_policy or BLANK.retry_policy
         try:
             if type(task_type) is WrappedType:
                 outputs = self._encode_wrapped(node, task_type, record)

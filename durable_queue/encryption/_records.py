@@ -16,13 +16,14 @@ import attrs
 
 from durable_queue._core.failures import has_contents
 from durable_queue._core.scheduling import GROUP
-from durable_queue._core.transitions import changed, freeze, thaw
+from durable_queue._core.transitions import changed
 from durable_queue._util import templates
 from durable_queue._util.envelope import BEGINNING, key_id_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.clock import EPOCH
 from durable_queue.encryption._cipher import Cipher, Place, error_of_task
 from durable_queue.errors import DecryptionError, PayloadError
+from durable_queue.storage._copies import freeze, thaw
 from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 _SCHEDULE = "$schedule"

@@ -30,6 +30,9 @@ from durable_queue.changes import (
     WriteConflictError,
 )
 from durable_queue.health import Survey
+from durable_queue.storage._copies import BLANK as BLANK
+from durable_queue.storage._copies import freeze_checked as freeze_checked
+from durable_queue.storage._copies import thaw as thaw
 from durable_queue.storage._folding import fold_changes, fold_entries
 from durable_queue.storage._forwarding import ForwardingStorage
 from durable_queue.storage._inline import run_inline

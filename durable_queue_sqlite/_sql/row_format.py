@@ -14,13 +14,11 @@ from functools import lru_cache
 from operator import attrgetter
 from typing import Any, Final, TypeAlias
 
-import attrs
-
 from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import ScheduleRule
 from durable_queue.serialization import JsonText
-from durable_queue.storage import indexed_key
+from durable_queue.storage import BLANK, freeze_checked, indexed_key, thaw
 from durable_queue.tasks import (
     CLAIMABLE_STATUSES,
     Children,
@@ -73,7 +71,6 @@ _micros: Final = lru_cache(maxsize=16)(to_micros)
 _SHARED_KEYS: Final = frozenset({"callForm", "inheritsGroup", "isInput", "metadata", "parentId", "skipped"})
 _SHARED_BEGINNINGS: Final = tuple(f'{{"{key}"' for key in _SHARED_KEYS)
 _SHORT: Final = 200
-_DEFAULTS: Final = {field.alias: field.default for field in attrs.fields(StoredTask)}
 
 # Flags and sets of ids that most records lack: by their key, the name and the type of the field.
 _RARE_RELATIONS: Final[dict[str, tuple[str, type]]] = {
@@ -212,18 +209,18 @@ def _shared_text(*fields: tuple[str, Any]) -> str:
     return _encode_json(dict(fields))
 
 
-def _fields_in(text: str, column: str) -> dict[str, Any]:
-    """Return the fields in the column `relations` or `details`; the caller must not change the dict."""
-    if len(text) < _SHORT and text.startswith(_SHARED_BEGINNINGS):
-        return _shared_fields(text, column)
-    return _Object(text, column).fields()
+def _fill_in(copy: Any, text: str, column: str) -> None:
+    """Give a thawed record the fields in the column `relations` or `details`."""
+    is_shared = len(text) < _SHORT and text.startswith(_SHARED_BEGINNINGS)
+    for name, value in _shared_fields(text, column) if is_shared else _Object(text, column).fields().items():
+        setattr(copy, name, value)
 
 
 @lru_cache(maxsize=256)
-def _shared_fields(text: str, column: str) -> dict[str, Any]:
+def _shared_fields(text: str, column: str) -> tuple[tuple[str, Any], ...]:
+    """Return those fields of a column that differ from their defaults."""
     fields = _Object(text, column).fields()
-    # Each keyword argument costs time, also one that only repeats the default.
-    return {name: value for name, value in fields.items() if value != _DEFAULTS[name]}
+    return tuple((name, value) for name, value in fields.items() if value != getattr(BLANK, name))
 
 
 def state_columns(task: StoredTask, boundary: int) -> Row:
@@ -282,7 +279,7 @@ def _details_of(task: StoredTask) -> str | None:
     return _text_of(details) if details else None
 
 
-def read(row: Row) -> StoredTask:
+def read(row: Row) -> StoredTask:  # noqa: PLR0915 - one statement for each column
     """Build the record of a row.
 
     Raises:
@@ -320,49 +317,48 @@ def read(row: Row) -> StoredTask:
             raise CorruptRecordError("is missing", field="payload")
         if not f"{task_id}{type_name}{deduplication_key or ''}{group or ''}".isascii():
             _check_utf8(id=task_id, type=type_name, deduplication_key=deduplication_key, group=group)
-        created = _instant(created_at, "created_at")
-        # Most fields of most rows have their default, and each keyword argument costs time.
-        fields = {} if details is None else {**_fields_in(details, "details")}
+        copy = thaw(BLANK)
+        copy.id = task_id
+        copy.type = type_name
+        copy.payload_text = _body(payload)
+        copy.status = _choice(_STATUSES, status, "status")
+        copy.attempts = attempts
+        copy.created_at = created = _instant(created_at, "created_at")
+        copy.updated_at = created if updated_at == created_at else _instant(updated_at, "updated_at")
+        copy.sequence = sequence
+        copy.priority = -rank
+        copy.group = group
+        if details is not None:
+            _fill_in(copy, details, "details")
         if relations is not None:
-            fields |= _fields_in(relations, "relations")
+            _fill_in(copy, relations, "relations")
+        if deduplication_key is not None and not copy.reached_front:
+            copy.deduplication_key = deduplication_key
         if limit_key is not None:
-            fields["limit_key"] = safe_text(limit_key)
+            copy.limit_key = safe_text(limit_key)
         if retry_policy is not None:
-            fields["retry_policy"] = _policy(retry_policy)
+            copy.retry_policy = _policy(retry_policy)
         if next_attempt_at is not None:
-            fields["next_attempt_at"] = _instant(next_attempt_at, "next_attempt_at")
+            copy.next_attempt_at = _instant(next_attempt_at, "next_attempt_at")
         if expires_at is not None:
-            fields["expires_at"] = _instant(expires_at, "expires_at")
+            copy.expires_at = _instant(expires_at, "expires_at")
         if started_at is not None:
-            fields["started_at"] = _instant(started_at, "started_at")
+            copy.started_at = _instant(started_at, "started_at")
         if name is not None:
-            fields["name"] = safe_text(name)
+            copy.name = safe_text(name)
         if depends_on is not None:
-            fields["depends_on"] = _dependencies(depends_on)
+            copy.depends_on = _dependencies(depends_on)
         if on_dependency_failure:
-            fields["on_dependency_failure"] = _choice(
-                _POLICIES * (8 if fields.get("in_order") else 4),
+            copy.on_dependency_failure = _choice(
+                _POLICIES * (8 if copy.in_order else 4),
                 on_dependency_failure,
                 "on_dependency_failure",
             )
         if result is not None:
-            fields["result"] = _body(result)
+            copy.result_text = _body(result)
         if held:
-            fields["held"] = _flag(held, "held")
-        task = StoredTask(
-            id=task_id,
-            type=type_name,
-            payload=_body(payload),
-            status=_choice(_STATUSES, status, "status"),
-            attempts=attempts,
-            created_at=created,
-            updated_at=created if updated_at == created_at else _instant(updated_at, "updated_at"),
-            sequence=sequence,
-            deduplication_key=None if fields.get("reached_front") else deduplication_key,
-            priority=-rank,
-            group=group,
-            **fields,
-        )
+            copy.held = _flag(held, "held")
+        task = freeze_checked(copy)
         if on_dependency_failure % _IN_ORDER >= _ENCRYPTED and not task.is_encrypted:
             raise CorruptRecordError("was encrypted, and has been altered or replaced", field="payload")
     except CorruptRecordError as error:
@@ -429,7 +425,7 @@ def _dependencies(text: str) -> tuple[str, ...]:
     ids = _json(text, "depends_on")
     if not isinstance(ids, list) or not all(isinstance(item, str) for item in ids):
         raise CorruptRecordError("must be a list of strings", field="depends_on")
-    return tuple(ids)
+    return tuple(dict.fromkeys(ids))
 
 
 @lru_cache(maxsize=256)
@@ -463,7 +459,7 @@ class _Object:
         """Return the fields that `_relations_of` has written."""
         metadata = self.take("metadata", str)
         return self._rare(_RARE_RELATIONS) | {
-            "metadata": None if metadata is None else _body(metadata),
+            "metadata_text": None if metadata is None else _body(metadata),
             "key": self.take("key", str),
             "parent_id": self.take("parentId", str),
             "tolerated": frozenset(self.strings("tolerated") or ()),
