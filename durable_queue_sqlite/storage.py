@@ -432,8 +432,7 @@ class SqliteQueueStorage(QueueStorage):
 
     async def count_by_status(self) -> dict[TaskStatus, int]:
         """Return how many records there are of each status."""
-        rows = await self._run("count_by_status", Session.fetch, queries.COUNT_BY_STATUS)
-        return row_format.counts(rows)
+        return await self._run("count_by_status", reading.count_by_status)
 
     async def count_group(self, group: str) -> dict[TaskStatus, int]:
         """Return how many records of a group there are of each status."""

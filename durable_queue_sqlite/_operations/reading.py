@@ -12,13 +12,13 @@ from typing import Any, Final
 
 from durable_queue.errors import CorruptRecordError
 from durable_queue.storage import KeyHeads, ReadyHead, Survey, TaskFilter
-from durable_queue.tasks import StoredTask, from_micros, to_micros
+from durable_queue.tasks import StoredTask, TaskStatus, from_micros, to_micros
 from durable_queue_sqlite._file.opening import sizes, warning
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.row_cache import Known
-from durable_queue_sqlite._sql.row_format import STATUS_CODES, Row, fixed_fields, read, safe_text
+from durable_queue_sqlite._sql.row_format import STATUS_CODES, Row, counts, fixed_fields, read, safe_text
 
 STAGING_BATCH: Final = 1000
 """How many tasks become eligible in one transaction when their time has come; the file is locked meanwhile."""
@@ -201,12 +201,26 @@ def survey(session: Session, now: int) -> Survey:
     )
 
 
+def count_by_status(session: Session) -> dict[TaskStatus, int]:
+    """Return how many records there are of each status.
+
+    SQLite counts a whole table several times as fast as a range of an index. So the status that was the most frequent
+    last time is not counted: it has the tasks that the others leave of the total.
+    """
+    found = counts(session.fetch(queries.COUNT_BY_STATUS, (STATUS_CODES[session.most_frequent],)))
+    total = found[session.most_frequent]
+    others = sum(found.values()) - total
+    found[session.most_frequent] = total - others
+    session.most_frequent = max(found, key=found.__getitem__)
+    return found
+
+
 def count_by_minute(session: Session, status: int, since: int, limit: int) -> dict[datetime, int]:
     """Return how many of the last records of a status have changed in each minute from an instant on."""
     rows = session.fetch(queries.COUNT_BY_MINUTE, (since, since, status, limit))
-    counts = {since + minute * 60_000_000: count for minute, count in rows}
+    by_minute = {since + minute * 60_000_000: count for minute, count in rows}
     # A damaged row may hold a time that no datetime can.
-    return {from_micros(micros): count for micros, count in counts.items() if micros <= _INSTANTS[-1]}
+    return {from_micros(micros): count for micros, count in by_minute.items() if micros <= _INSTANTS[-1]}
 
 
 def read_ahead(session: Session, now: int, limit: int) -> ReadyHead | None:

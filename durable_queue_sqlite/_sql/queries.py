@@ -266,10 +266,15 @@ WHERE expires_at IS NOT NULL AND attempts = 0 AND status IN (0, 1, 3)
 MAX_SEQUENCE: Final = "SELECT max(sequence) FROM tasks INDEXED BY by_sequence"
 
 COUNT_BY_STATUS: Final = """
-SELECT code.value, (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = code.value)
+SELECT code.value, CASE code.value
+    WHEN ? THEN (SELECT count(*) FROM tasks)
+        - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status < 0)
+        - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status > 6)
+    ELSE (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = code.value)
+END
 FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code
 """
-"""Counting a range of the index is faster than grouping it."""
+"""The count of each status, except for the given one, which gets the total. A damaged status counts nowhere."""
 
 COUNT_BY_MINUTE: Final = """
 SELECT (max(updated_at, ?) - ?) / 60000000 AS minute, count(*)
@@ -294,9 +299,11 @@ SELECT name FROM found WHERE name IS NOT NULL
 """
 """One jump in the index for each group, however many tasks it has."""
 
-COUNT_GROUP: Final = (
-    "SELECT status, count(*) FROM tasks INDEXED BY by_group WHERE group_name = ? GROUP BY status"
-)
+COUNT_GROUP: Final = """
+SELECT code.value, (SELECT count(*) FROM tasks INDEXED BY by_group WHERE group_name = ? AND status = code.value)
+FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code
+"""
+"""Counting a range of the index is faster than grouping it."""
 
 IDS_LIKE: Final = "SELECT id FROM tasks WHERE id GLOB ? ORDER BY id DESC LIMIT ?"
 
@@ -449,7 +456,7 @@ FROM json_each(?) AS wanted CROSS JOIN remembered_calls AS entry ON entry.name =
 SURVEY: Final = """
 SELECT
     (SELECT count(*) FROM tasks INDEXED BY by_readiness WHERE stage = 1),
-    (SELECT count(*) FROM tasks INDEXED BY by_time WHERE stage = 2 AND next_attempt_at IS NOT NULL),
+    (SELECT count(*) FROM tasks INDEXED BY by_time WHERE stage >= 2 AND next_attempt_at IS NOT NULL),
     (SELECT count(*) FROM tasks INDEXED BY by_time WHERE stage = 2 AND next_attempt_at <= ?),
     (SELECT count(*) FROM tasks INDEXED BY by_time WHERE stage = 1 AND next_attempt_at > ?),
     (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = 1),
@@ -460,7 +467,9 @@ SELECT
     ),
     (SELECT count(*) FROM tasks INDEXED BY by_hold WHERE held = 1 AND status < 4)
 """
-"""The first two counts are as of the last claim, and the next two correct them for `now`: a survey never writes."""
+"""The first two counts are as of the last claim, and the next two correct them for `now`: a survey never writes.
+
+There is no stage above 2. A range without an end spares SQLite a comparison for each task."""
 
 READY_SINCE: Final = """
 WITH RECURSIVE found (rank) AS (

@@ -171,6 +171,27 @@ async def test_a_malformed_row_is_named_and_passed_over(storage, path, column, v
     assert await storage.get("bad") is None
 
 
+async def test_the_counts_are_exact_whichever_status_is_the_most_frequent(storage, path):
+    """The most frequent status is worked out from the total, which also has the rows with a damaged status."""
+    await save_all(storage, [task("low"), task("high")])
+    corrupt(path, "low", "status", -1)
+    corrupt(path, "high", "status", 7)
+    expected = dict.fromkeys(TaskStatus, 0)
+
+    for count, status in enumerate(TaskStatus, 1):
+        await save_all(storage, [task(f"{status}{n}", status=status) for n in range(count)])
+        expected[status] = count
+
+        assert await storage.count_by_status() == await storage.count_by_status() == expected
+
+
+async def test_a_dependency_that_a_row_repeats_is_read_once(storage, path):
+    await storage.save(task("a"))
+    corrupt(path, "a", "depends_on", '["x","y","x"]')
+
+    assert (await storage.get("a")).depends_on == ("x", "y")
+
+
 async def test_an_unreadable_head_does_not_hide_what_follows(storage, path):
     """S7.3: a page that holds unreadable rows is followed by what comes after them, not by itself again."""
     records = [
