@@ -10,9 +10,9 @@ from durable_queue._engine.methods.operations import Reschedule
 from durable_queue.submission import Submitter
 from tests.generated.model.changes import Call, Move
 from tests.generated.model.changing import ChangingOracle
-from tests.generated.model.oracle import Item
+from tests.generated.model.oracle import Item, RefusedError
 from tests.generated.model.plans import Node, Plan
-from tests.generated.model.sides import ELSEWHERE, Side, Way
+from tests.generated.model.sides import ELSEWHERE, KEYLESS, Side, Way
 from tests.generated.model.stories import HOUR
 
 WRONG = "ValueError or TypeError"
@@ -96,13 +96,21 @@ async def reschedule(side: Side, task_id: str, move: Move, extra_id: str, way: W
         await _expect_refusal(side, lambda queue: queue.reschedule(task_id, **options), way)
         return
     options = {"run_at": at} if move.is_run_at else {"delay": move.delay}
+    refuses_copy = way == KEYLESS and await side.secrecy.refuses_keyless_copy(side.storage.inner, task_id)
+
+    def expect(oracle: ChangingOracle) -> str:
+        moved = oracle.reschedule(task_id, at, move.priority, extra_id)
+        if moved == extra_id and refuses_copy:
+            raise RefusedError("EncryptionError")
+        return moved
+
     decide = Reschedule.decide
     with patch.object(
         Reschedule, "decide", lambda self, tx, *_: decide(self, tx, lambda _: bytes.fromhex(extra_id))
     ):
         await side.call(
             lambda queue: queue.reschedule(task_id, priority=move.priority, **options),
-            lambda oracle: oracle.reschedule(task_id, at, move.priority, extra_id),
+            expect,
             way=way,
         )
 

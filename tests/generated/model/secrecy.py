@@ -2,7 +2,7 @@
 
 import json
 
-from durable_queue import QueueStorage, TaskStatus
+from durable_queue import Capability, QueueStorage, TaskStatus
 from durable_queue.encryption import Keys, new_key
 from tests.generated.model.plans import SECRET
 
@@ -49,6 +49,14 @@ class Secrecy:
         """A program without a key leaves plain what was plain."""
         if self.has_plain_records:
             self._from_before = await _stored(storage)
+
+    async def refuses_keyless_copy(self, storage: QueueStorage, task_id: str) -> bool:
+        """S27.4: whether the storage knows of a key, and a program without one would copy a task's plain contents."""
+        if not self._keys or Capability.ENCRYPTION not in storage.capabilities:
+            return False
+        # No clause says which write first encrypts a plain record from before.
+        task = await storage.get(task_id)
+        return task is not None and not task.is_encrypted
 
     async def count_outdated(self, storage: QueueStorage) -> int:
         """Return how many tasks are plain or have an older key."""

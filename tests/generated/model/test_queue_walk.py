@@ -1,5 +1,6 @@
 """Random walks of whole queues, compared with each other and with the clauses after every step."""
 
+from datetime import timedelta
 from functools import partial
 from unittest.mock import patch
 
@@ -9,7 +10,7 @@ import pytest
 from durable_queue import DurableQueue
 from durable_queue.storage import WriteConflictError
 from tests.generated.model import cases
-from tests.generated.model.changes import Call, story_of_changes, story_of_retries
+from tests.generated.model.changes import Call, Move, story_of_changes, story_of_retries
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.plans import Node, Use
 from tests.generated.model.sides import ELSEWHERE, Fault
@@ -200,3 +201,21 @@ def test_the_input_of_a_successor_waits_for_a_holder_that_the_call_names():
 
     # This number gives the queue two slots.
     tell_stories([10], draw=lambda number, length: events)
+
+
+@pytest.mark.parametrize(
+    ("between", "extra_runs"),
+    [([], [1, 1, 1]), (["encrypt"], [0, 0, 1]), (["encrypt", "rotate"], [1, 1, 1])],
+    ids=["plain", "encrypted later", "reencrypted"],
+)
+def test_a_program_without_a_key_adds_no_plain_extra_run_to_an_encrypted_storage(between, extra_runs):
+    """S6.14, S27.4: the adapter of thirteen methods does not know the keys in use, and so takes that run."""
+    walk = QueueWalk()
+    run_now = Event("change while stopped", change=Move("planned", timedelta(0)))
+    try:
+        walk.open(slots=1, retention=None, encrypted=["later"] * 3, hooks=False)
+        walk.run_tree(events=[Event("schedule"), *map(Event, between), run_now])
+
+        assert [len(side.records) - 1 for side in walk.sides.values()] == extra_runs
+    finally:
+        walk.teardown()
