@@ -840,7 +840,7 @@ class Oracle:
         )
         return [one for one in self._in_order(tree) if one.is_active and one not in shared]
 
-    def outdated_calls(self, chosen: Collection[str] = ()) -> set[str]:
+    def outdated_calls(self, chosen: Collection[str] = (), *, dependents: bool = True) -> set[str]:
         """S6.16: the ended tasks that a retry of the `chosen` ones leaves alone. All calls differ in their secrets."""
         calls = [item for item in self._in_order(self.items) if item.is_replacing]
         replaced = [
@@ -853,7 +853,15 @@ class Oracle:
                 for later in calls[place:]
             )
         ]
-        return {item.id for item in (*replaced, *self._below(replaced)) if item.status in REOPENABLE}
+        reach = [self.items[one] for one in chosen]
+        for item in reach if dependents else ():
+            fallen = (one for one in self._dependents(item.id) if one.reason == "DependencyFailedError")
+            reach += [one for one in fallen if one not in reach]
+        above = self._below(reach, lambda _: True, lambda item: [item.parent] if item.is_owned else [])
+        # An input that was stored for a spawned task has no parent, so only another task can lead to its tree.
+        found = [item for item in replaced if item in reach or item in above]
+        children = [item for item in self._below(replaced) if item.parent]
+        return {item.id for item in (*replaced, *children, *self._below(found)) if item.status in REOPENABLE}
 
     def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], one_tree: Collection[str]) -> None:
         """Reopen each after what it depends on, and refuse if a key is held or a needed task is deleted."""
@@ -936,7 +944,7 @@ class Oracle:
         """S16.10: return how many were replayed and how many refused."""
         replayed, refused = 0, []
         letters = [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]
-        outdated = self.outdated_calls(letters)
+        outdated = self.outdated_calls(letters, dependents=dependents)
         for task_id in letters:
             if task_id in outdated:
                 refused.append(task_id)

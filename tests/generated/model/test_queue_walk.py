@@ -219,3 +219,25 @@ def test_a_program_without_a_key_adds_no_plain_extra_run_to_an_encrypted_storage
         assert [len(side.records) - 1 for side in walk.sides.values()] == extra_runs
     finally:
         walk.teardown()
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+def test_an_input_that_was_stored_for_a_spawned_task_is_replayed_after_a_newer_call(depth):
+    """S6.16: a child takes its output too, but it has no `parent_id` that would lead to the outdated call."""
+    call = Event("change", change=Call(Node(name="call", type="function", deduplication_key="d1")))
+    nodes = [
+        Node(name="spawned", type="function", inputs=(Use("shared"),)),
+        Node(name="returned", type="function", inputs=(Use("shared"),)),
+        Node(name="shared", type="function", inputs=(Use("below"),) if depth > 1 else ()),
+        Node(name="below", type="function"),
+    ]
+    events = [
+        call,
+        Event("return", growth=Growth(nodes, asked=("spawned",), returned=(Use("returned"),))),
+        Event("raise"),
+        call,
+        # This number replays the tasks that have used up their attempts, without their dependents.
+        Event("replay", which=1),
+    ]
+
+    tell_stories([0], draw=lambda number, length: events)
