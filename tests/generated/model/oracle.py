@@ -854,9 +854,12 @@ class Oracle:
             )
         ]
         reach = [self.items[one] for one in chosen]
-        for item in reach if dependents else ():
+        cascading = self._in_order(set().union(*(self._with_causes(item) for item in reach if item.taken)))
+        cascading += reach if dependents else []
+        for item in cascading:
             fallen = (one for one in self._dependents(item.id) if one.reason == "DependencyFailedError")
-            reach += [one for one in fallen if one not in reach]
+            cascading += [one for one in fallen if one not in cascading]
+        reach = self._in_order({item.id for item in (*reach, *cascading)})
         above = self._below(reach, lambda _: True, lambda item: [item.parent] if item.is_owned else [])
         # An input that was stored for a spawned task has no parent, so only another task can lead to its tree.
         found = [item for item in replaced if item in reach or item in above]
