@@ -127,7 +127,10 @@ class QueueClosedError(QueueStateError):
 
 
 class QueueInUseError(DurableQueueError):
-    """Another queue consumes this storage, and has not taken the request. Nothing was changed."""
+    """Another queue consumes this storage. Nothing was changed.
+
+    Either this queue cannot start, or the other queue has not taken a request.
+    """
 
 
 class TaskNotFoundError(DurableQueueError, LookupError):
@@ -155,7 +158,7 @@ class TaskAlreadyExistsError(DurableQueueError, ValueError):
 
 
 class TaskStateError(DurableQueueError):
-    """The task's status does not allow this. The message says which status the task has, and which it would need."""
+    """The state of the task or of its attempt does not allow this. The message says why."""
 
 
 class TaskFailedError(DurableQueueError):
@@ -359,7 +362,7 @@ class HandOffExpiredError(HandOffError):
 
 
 class StorageError(DurableQueueError):
-    """A call to the storage has failed. The ``__cause__`` is the storage's own error.
+    """A call to the storage has failed. The ``__cause__`` is the storage's own error, if there is one.
 
     A call that raises this error may have stored its change anyway.
 

@@ -31,9 +31,11 @@ class TaskGraph:
 
         Args:
             task: a call of a registered function, or an instance of a registered class.
-            name: what other nodes may depend on it by, and the `name` of its record; None makes ``#1``, ``#2``, ...
-            options: every option of `DurableQueue.enqueue`. `depends_on` takes names of this graph, also of nodes
-                that are added later, and ids of stored tasks; at submit a name of the graph goes before an id.
+            name: the name by which other nodes depend on this one. It is also the `name` of the task's record. By
+                default the node is called ``#1``, ``#2`` and so on, and its record has no name.
+            options: the options of `DurableQueue.enqueue`, except `replace` and `max_delay`. `depends_on` takes names
+                of this graph, also of nodes that are added later, and ids of stored tasks; at submit a name of the
+                graph goes before an id.
 
         Returns:
             The node's name.

@@ -379,7 +379,7 @@ class DrainResult:
     """Counts of the tasks that remain after `DurableQueue.drain`.
 
     Attributes:
-        scheduled: tasks that are due later.
+        scheduled: tasks that are due later, or that wait for a rate limit or a gate.
         waiting: tasks that wait for a dependency.
         handed_off: tasks that wait for external work.
         held: tasks that are held, whatever their status.

@@ -417,8 +417,8 @@ class DurableQueue:
             QueueClosedError: the queue is closed.
             TypeError: `task_class` is neither a task function nor a task class, has no type name, or has an annotation
                 that cannot be stored.
-            ValueError: an option has an impossible value, a gate is unknown, or a rate limit already has the type's
-                name.
+            ValueError: an option has an impossible value, a gate is unknown, or `rate_limit` is given and a limit from
+                `add_rate_limit` has the type's name.
         """
         self._engine.check_open()
         self._engine.registry.register(
@@ -707,16 +707,18 @@ class DurableQueue:
 
         Args:
             name: identifies the schedule. It may have 500 characters.
-            task: the call to repeat, which must have no key and take no outputs, or an instance of a task class. Or a
-                function that gets the planned time of a run, in UTC, and returns one of these. That function must be
-                fast and not ``async``. It is called when the previous run starts, possibly more than once.
+            task: the call to repeat, or an instance of a task class. The call must take no outputs, and have no options
+                but `priority` and `retry_policy`. You can also pass a function that gets the planned time of a run, in
+                UTC, and returns a call or an instance. That function must be fast and not ``async``. It is called when
+                the previous run starts, possibly more than once.
             every: the time from one planned run to the next. The first run is that long from now.
             cron: a cron expression of five fields, such as ``"0 3 * * *"`` for 03:00 every day. It needs the extra
                 ``durable-queue[cron]``.
             timezone: the time zone of `cron`, such as ``"Europe/Berlin"``, or ``"local"`` for that of this computer. By
                 default it is UTC.
-            retry_policy: the retry policy of each run. By default a run has that of its function.
-            priority: the priority of each run.
+            retry_policy: the retry policy of each run. By default a run has that of its call, or else that of its
+                function.
+            priority: the priority of each run. With 0, a run has the priority of its call.
             expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
                 continues.
 
@@ -803,12 +805,19 @@ class DurableQueue:
         """Start no more tasks until `resume` is called.
 
         Once this has returned, no further task starts. Running tasks continue, and waiting tasks can still expire.
+
+        Raises:
+            QueueStateError: the queue is not started, or is a standby.
         """
         self._engine.begin_call()
         await self._engine.lifecycle.pause()
 
     async def resume(self) -> None:
-        """Start tasks again after `pause`."""
+        """Start tasks again after `pause`.
+
+        Raises:
+            QueueStateError: the queue is not started, or is a standby.
+        """
         self._engine.begin_call()
         self._engine.lifecycle.resume()
 
@@ -838,8 +847,9 @@ class DurableQueue:
     async def close(self, *, grace: Duration | None = None) -> None:
         """Stop the queue for good, and end its subscriptions. A storage object that you have passed stays open.
 
-        Running tasks can still use the queue until the stop is over. Afterwards every method raises `QueueClosedError`,
-        except `stop` and `close`. Reading works for as long as the storage is open.
+        Running tasks can still use the queue until the stop is over. Afterwards `stop` and `close` do nothing. Methods
+        that only read, such as `get_task`, work for as long as the storage is open. All others raise
+        `QueueClosedError`, including `wait` and `result`.
 
         Args:
             grace: how long to wait before running tasks are interrupted, as in `stop`.
@@ -887,7 +897,8 @@ class DurableQueue:
     ) -> DrainResult:
         """Wait until no task is running or ready to start.
 
-        It does not wait for a task that is postponed, handed off, held or behind a closed gate.
+        It does not wait for a task that is postponed or handed off, or that a hold or a closed gate keeps from
+        starting. A task that waits for a rate limit counts as due later, so only `within` waits for it.
 
         Args:
             within: also wait for the tasks and the runs of schedules that are due within this time.
@@ -926,7 +937,8 @@ class DurableQueue:
             TaskNotFoundError: no task with this id is stored, or the task was deleted during the wait.
             TimeoutError: `timeout` has passed. The task is unaffected.
             QueueStateError: the call comes from a task of this queue. Or the wait might never end, because this queue
-                is idle and, on SQLite or PostgreSQL, the storage has had no consumer for 10 seconds.
+                was idle when the wait began. On SQLite or PostgreSQL, that is raised only once the storage has had no
+                consumer for 10 seconds.
             QueueClosedError: the queue was closed during the wait.
         """
         self._engine.check_can_wait("wait")
@@ -1332,7 +1344,7 @@ class DurableQueue:
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
-            TaskStateError: the task has not ended, or another task waits for it or takes its output. Or it has
+            TaskStateError: the task has not ended, or an unfinished task waits for it or takes its output. Or it has
                 `in_order`, and is the first completed task after a failed or cancelled one.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """

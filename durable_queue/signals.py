@@ -350,7 +350,8 @@ def stop_on_signals(
 
     A handler that the program or its server has set before is called at each signal, too. The queue is then closed when
     the block is left, so that requests which the server still finishes can enqueue. A program that handles SIGTERM but
-    not SIGHUP or SIGBREAK receives those as SIGTERM.
+    not SIGHUP or SIGBREAK receives those as SIGTERM. If the program has its own handler for SIGHUP or SIGBREAK, that
+    signal does not stop the queue.
 
     Args:
         queue: the queue; ``async with`` for a `DurableQueue`, ``with`` for a `BlockingQueue`.

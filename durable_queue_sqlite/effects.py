@@ -40,7 +40,7 @@ class SqliteEffects(Effects[ConnectionT_co]):
 
     Args:
         connection: the application's: a `sqlite3.Connection`, or SQLAlchemy's `Session`, `scoped_session` or
-            `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or `AsyncConnection`
+            `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or ``AsyncConnection``
             the methods are awaited. Its transaction and its settings are left alone.
         clock: the queue's clock; the computer's by default.
         converter: the queue's converter, if it was given one.

@@ -40,12 +40,13 @@ class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
             db.execute("INSERT INTO orders ...")
             SqliteEnqueuer(db, queue).enqueue(Confirm(order=7))
 
-    The calls take and return what those of `DurableQueue` do, check the same and raise the same errors. The task is
-    there once the application commits, and a running queue starts it within a second of that.
+    The calls take and return what those of `DurableQueue` do, check the same and raise the same errors. Only the
+    options ``replace`` and ``max_delay`` are refused. The task is there once the application commits, and a running
+    queue starts it within a second of that.
 
     Args:
         connection: the application's: a `sqlite3.Connection`, or SQLAlchemy's `Session`, `scoped_session` or
-            `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or `AsyncConnection`
+            `Connection`. With an `aiosqlite.Connection`, `AsyncSession`, `async_scoped_session` or ``AsyncConnection``
             the methods are awaited. Its transaction and its settings are left alone.
         queue: whose types, clock, ids and keys are used. It may be one that is never started, over a storage that is
             never opened, so that one function registers the types for every program. Without one, use `register`.

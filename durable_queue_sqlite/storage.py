@@ -75,8 +75,9 @@ class SqliteQueueStorage(QueueStorage):
     A new file can be read by its owner only. Network drives and hard links to the file are not supported.
 
     Args:
-        path: the file, or ``":memory:"`` for a database that is gone with the object. The path is resolved at once, so
-            a later change of the working directory has no effect. Symlinks are followed, and ``~`` is not expanded.
+        path: the file, or ``":memory:"`` for a database that is gone when the storage is closed. The path is resolved
+            at once, so a later change of the working directory has no effect. Symlinks are followed, and ``~`` is not
+            expanded.
         synchronous: with ``"FULL"``, each commit is synced to disk. With ``"NORMAL"``, a power failure may lose the
             last commits, but a crash of the program does not.
         shared: True adds the queue's tables to your application's database. Their names begin with ``durable_queue_``,
@@ -190,6 +191,9 @@ class SqliteQueueStorage(QueueStorage):
     async def compact(self) -> int:
         """Give the space of deleted tasks back to the file system. A queue may be running, in any process.
 
+        A database that is shared with your application is refused. Run ``VACUUM`` on it yourself, and then
+        ``PRAGMA wal_checkpoint(TRUNCATE)``.
+
         New tasks reuse free space anyway, so call this only after a large purge. The whole file is rewritten, and the
         disk needs space for two more copies. Meanwhile the queue's calls wait, and running tasks continue. Other
         programs can read, but cannot enqueue.
@@ -199,8 +203,8 @@ class SqliteQueueStorage(QueueStorage):
 
         Raises:
             QueueInUseError: another queue consumes the file, and has not taken the request.
-            StorageError: the database has refused, for example because the disk is full. Or a reader keeps the old
-                pages of an encrypted file. No task has changed.
+            StorageError: the database is shared, or has refused, for example because the disk is full. Or a reader
+                keeps the old pages of an encrypted file. No task has changed.
         """
         while True:
             with suppress(QueueInUseError):

@@ -307,7 +307,7 @@ class BlockingQueue:
     def ensure_worker(self, command: Sequence[str | os.PathLike[str]]) -> None:
         """Start a background process that runs the tasks, unless a queue runs them already.
 
-        Call this after `enqueue`, `retry` or `release`. The tasks then run, even if the last worker was just ending.
+        Call this after ``enqueue``, `retry` or `release`. The tasks then run, even if the last worker was just ending.
         The process goes on after this program has exited and its terminal is closed. Its output goes to a file with the
         name of the database and ``.log``. This method waits until the worker has begun, for at most ten seconds.
 
@@ -347,7 +347,7 @@ class BlockingQueue:
 
         Raises:
             QueueStateError: the call comes from the event loop itself, where you must await instead. Or it comes from a
-                forked process.
+                process that was forked after the queue had opened its storage.
             QueueClosedError: the queue is closed.
         """
         try:
@@ -370,7 +370,7 @@ class BlockingQueue:
 
         Raises:
             QueueClosedError: the queue is closed.
-            QueueStateError: the call comes from a forked process.
+            QueueStateError: the call comes from a process that was forked after the queue had opened its storage.
         """
         if not inspect.iscoroutine(coroutine):
             raise TypeError("begin takes a coroutine, for example queue.asynchronous.cancel(task_id)")

@@ -37,9 +37,10 @@ class PostgresEnqueuer(Enqueuer[ConnectionT_co]):
             connection.execute("INSERT INTO orders ...")
             PostgresEnqueuer(connection, queue).enqueue(Confirm(order=7))
 
-    The calls take and return what those of `DurableQueue` do, check the same and raise the same errors. The task is
-    there once the application commits, which wakes the consumer. An error of the server aborts the transaction, as that
-    of any statement does. It is raised as a `StorageError`, except a serialization failure and a deadlock.
+    The calls take and return what those of `DurableQueue` do, check the same and raise the same errors. Only the
+    options ``replace`` and ``max_delay`` are refused. The task is there once the application commits, which wakes the
+    consumer. An error of the server aborts the transaction, as that of any statement does. It is raised as a
+    `StorageError`, except a serialization failure and a deadlock.
 
     Args:
         connection: the application's: psycopg's `Connection`, or SQLAlchemy's `Session`, `scoped_session` or

@@ -369,8 +369,8 @@ class QueueStorage(EarlierNames, ABC):
 
         The ids count as finished even where the storage still holds them as active, because the queue asks
         before it writes their outcome. A dependent is decided when it `waits_for` no other active dependency,
-        or when its policy is not `run` and one of the ids is stored as failed or cancelled, or is not stored. Returning
-        more waiting dependents than these is correct and only slower; the default returns all.
+        or when its policy is not ``RUN`` and one of the ids is stored as failed or cancelled, or is not stored.
+        Returning more waiting dependents than these is correct and only slower; the default returns all.
         """
         return await self.get_waiting_dependents_of(ids)
 

@@ -11,14 +11,14 @@ ConnectionT_co = TypeVar("ConnectionT_co", covariant=True)
 
 
 class SyncConnection(Protocol):
-    """What tells a type checker a connection that blocks."""
+    """The protocol by which a type checker knows a connection whose methods block."""
 
     def commit(self) -> None:
         """Never called."""
 
 
 class AsyncConnection(Protocol):
-    """What tells a type checker a connection that is awaited."""
+    """The protocol by which a type checker knows a connection whose methods are awaited."""
 
     async def commit(self) -> None:
         """Never called."""

@@ -97,7 +97,8 @@ class Effects(ABC, Generic[ConnectionT_co]):
             TaskNotFoundError: the task is not in this database.
             PayloadError: the result cannot be stored as JSON, or the return annotation of the task's function
                 cannot read it.
-            StorageError: no transaction is open, the database has no queue, or it has refused.
+            StorageError: the connection is in autocommit mode and has no open transaction. Or the database has no
+                queue, or has refused.
         """
         text = checked_result(context, self._converter, result)
         made_at = self._clock.now()

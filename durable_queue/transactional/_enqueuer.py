@@ -65,11 +65,11 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
 
         Args:
             task_class: the class, or the function with the options of its `task`.
-            options: those of `DurableQueue.register` that matter to an enqueue: ``type``, and the ``retry_policy`` that
-                the queue has for the type.
+            options: those of `DurableQueue.register` that matter to an enqueue: ``type``, ``version``, ``limit_by``,
+                and ``retries`` or ``retry_policy``. Give them the values that the queue has for the type.
 
         Raises:
-            DuplicateTaskTypeError: the class or the type name is registered already.
+            DuplicateTaskTypeError: the class or the type name is registered already, and ``replace`` is False.
             QueueStateError: a queue was given: register there.
         """
         self._submitter.register(task_class, **options)
@@ -93,7 +93,8 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
 
         Raises:
             Exception: as `DurableQueue.enqueue` does; nothing is inserted then.
-            StorageError: no transaction is open, the connection is not to the queue's database, or that has refused.
+            StorageError: the connection is in autocommit mode and has no open transaction. Or it is not to the queue's
+                database, or the database has refused.
         """
         return named(self._submit(self._submitter.enqueue(task, options)), self, "enqueue")
 

@@ -21,7 +21,7 @@ _SCOPED: Final = ("sqlalchemy.orm.scoped_session", "sqlalchemy.ext.asyncio.async
 
 
 class SyncAlchemy(Protocol):
-    """What tells a type checker a `Session`, `scoped_session` or `Connection`."""
+    """The protocol by which a type checker knows SQLAlchemy's `Session`, `scoped_session` and `Connection`."""
 
     def begin_nested(self) -> object:
         """Never called."""
@@ -31,7 +31,7 @@ class SyncAlchemy(Protocol):
 
 
 class AsyncAlchemy(Protocol):
-    """What tells a type checker an `AsyncSession`, `async_scoped_session` or `AsyncConnection`."""
+    """The protocol by which a type checker knows SQLAlchemy's asynchronous sessions and connections."""
 
     def begin_nested(self) -> object:
         """Never called."""
