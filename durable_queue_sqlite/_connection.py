@@ -92,11 +92,15 @@ class _Call(Generic[_Result]):
         session.is_cancelled = None
 
     def outcome(self) -> _Result:
-        """Return the value, or raise the error."""
+        """Return the value, or raise the error; call it once."""
+        # The thread keeps its last call until the next one, and must not keep the records of a large write or read.
+        self._arguments = ()
         error, self._error = self._error, None
         if error is not None:
             raise error
-        return self._value
+        value = self._value
+        del self._value
+        return value
 
 
 class Connection:

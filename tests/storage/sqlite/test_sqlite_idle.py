@@ -3,19 +3,20 @@
 import asyncio
 import sqlite3
 import sys
+import weakref
 from contextlib import closing
 from threading import get_ident
 
 import pytest
 
-from durable_queue import DurableQueue, FakeQueueClock, StorageError
+from durable_queue import DurableQueue, FakeQueueClock, Save, StorageError
 from durable_queue.testing import run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations.maintenance import QUIET_POLLS
 from tests.engine.handlers import succeed
 from tests.helpers.support import Work
 from tests.storage.disk_faults.injectors import pragma
-from tests.storage.sqlite.support import HOUR, SECOND, execute, names, on_connection, task
+from tests.storage.sqlite.support import HOUR, SECOND, T0, execute, names, on_connection, task
 
 
 @pytest.fixture(params=[False, True], ids=["own", "shared"])
@@ -102,3 +103,15 @@ async def test_a_later_task_needs_no_wake_up_of_its_own(path):
         assert len(armed) == 4
         clock.advance(HOUR)
         assert (await queue.wait(later)).attempts == 1
+
+
+async def test_an_idle_storage_keeps_neither_its_last_write_nor_its_last_answer(storage):
+    """Either may hold many large records."""
+    change = Save(task("a"))
+    written = weakref.ref(change)
+    await storage.apply([change])
+    del change
+    assert written() is None
+
+    answer = weakref.ref(await storage.survey(T0))
+    assert answer() is None
