@@ -185,7 +185,18 @@ def _array(kind: Any, converter: cattrs.Converter) -> Read:
     inner = arguments[0]
     if is_anything(inner):
         return partial(_read_plain, list, build)
-    return partial(_read_array, converter.get_structure_hook(inner), inner, build)
+    hook = converter.get_structure_hook(inner)
+    read = partial(_read_array, hook, inner, build)
+    if _is_built_in_scalar(converter, inner, hook):
+        # That hook returns a value of the exact type as it is. Comparing all types at once is ten times as fast.
+        return lambda value, _: (
+            build(value) if type(value) is list and {*map(type, value)} == {inner} else read(value, None)
+        )
+    return read
+
+
+def _is_built_in_scalar(converter: Any, kind: Any, hook: Read) -> bool:
+    return type(kind) is type and getattr(converter, "scalar_readers", {}).get(kind) is hook
 
 
 def _read_plain(expected: type, build: Callable[[Any], Any], value: Any, _: Any) -> Any:
