@@ -409,7 +409,11 @@ async def _put_graph(
 ) -> None:
     """Put records with their dependencies first, and evaluate each at once: a dependency may have ended (S2.4)."""
     name_of = {record.id: name for name, record in records.items()}
-    linked = {record.id: _linked(drafts[name], record, id_of) for name, record in records.items()}
+    linked: dict[str, StoredTask] = {}
+    for name, record in records.items():
+        linked[record.id] = _linked(drafts[name], record, id_of)
+        if len(linked) % CHECKPOINT_EVERY == 0:
+            await checkpoint()
     order = _names_in_order(linked, name_of)
     follows = {
         id_of[name]: ids

@@ -55,6 +55,9 @@ T = TypeVar("T")
 CALLS_PER_WRITE = 256
 """How many public calls share one write at most."""
 
+LARGE_WRITE = 1000
+"""Above this many changes, preparing a write takes some milliseconds."""
+
 MAX_REPEATED_CONFLICTS = 20
 """How often a write may conflict with tasks that it has read again; more means a fault of the storage."""
 
@@ -335,7 +338,11 @@ class Writer:
             try:
                 if self.before_write is not None:
                     await self.before_write(tx)
-                await self._parts.storage.apply(tx.changes())
+                changes = tx.changes()
+                if len(changes) > LARGE_WRITE:
+                    # A storage in memory writes without giving the event loop a turn.
+                    await checkpoint()
+                await self._parts.storage.apply(changes)
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 # If the write has neither calls nor preconditions, a conflict is a fault of the storage.
                 if isinstance(error, WriteConflictError) and (decided or tx.preconditions()):
