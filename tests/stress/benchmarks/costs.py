@@ -36,8 +36,9 @@ def tables(quick: bool) -> Iterator[Table]:
             shutil.unpack_archive(archive_of(_COMMIT, earlier), earlier)
         except pytest.skip.Exception as missing:
             raise FileNotFoundError(f"this benchmark {missing}") from None
-        # The bytes come first: their runs compile the library, which would take long under valgrind.
-        written = list(_byte_rows(earlier, 100 if quick else 3_000))
+        # Counting bytes also compiles each release, which would take long under valgrind.
+        _measure(earlier, "bytes", 100)
+        written = list(_byte_rows(100 if quick else 3_000))
         counted = list(_instruction_rows(earlier, 20 if quick else 300))
     yield Table(
         title="Instructions and bytes for each task",
@@ -49,24 +50,23 @@ def tables(quick: bool) -> Iterator[Table]:
 def _instruction_rows(earlier: Path, count: int) -> Iterator[Row]:
     now, before = (_measure(release, "instructions", count) for release in (ROOT, earlier))
     for (kind, action), ours in now.items():
+        measure, figure = f"instructions, `{kind}`: {_ACTIONS[action]}", f"{round(ours, -3):,.0f}"
+        yield Row(measure=measure, ours=figure, section="costs")
+        # The page has only current figures.
         yield at_most(
             _MAX_INSTRUCTIONS[action],
-            measure=f"instructions, `{kind}`: {_ACTIONS[action]}",
-            ours=f"{round(ours, -3):,.0f}",
+            measure=measure,
+            ours=figure,
             against=f"{_RELEASE}: {round(before[kind, action], -3):,.0f}",
             ratio=ours / before[kind, action],
-            section="costs",
         )
 
 
-def _byte_rows(earlier: Path, count: int) -> Iterator[Row]:
-    now, before = (_measure(release, "bytes", count) for release in (ROOT, earlier))
-    for (kind, action), ours in now.items():
+def _byte_rows(count: int) -> Iterator[Row]:
+    for (kind, action), ours in _measure(ROOT, "bytes", count).items():
         yield Row(
             measure=f"bytes written, `{kind}`: {_ACTIONS[action]}",
             ours=f"{ours / 1e3:.1f} kB",
-            against=f"{_RELEASE}: {before[kind, action] / 1e3:.1f} kB",
-            ratio=ours / before[kind, action],
             wanted=f"at most {_MAX_KILOBYTES[action]} kB",
             met=ours / 1e3 <= _MAX_KILOBYTES[action],
             section="costs",

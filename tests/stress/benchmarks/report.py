@@ -20,6 +20,8 @@ def published(rows: Iterable[Row]) -> str:
     for row in rows:
         text = row.against if row.ratio is None else f"{row.against} ({_ratio(row)})"
         comparisons.setdefault((row.measure, row.ours), []).append(text)
+    if not any(map(any, comparisons.values())):
+        return _grid(["measure", "durable_queue"], map(list, comparisons))
     lines = [[*measured, "<br>".join(texts)] for measured, texts in comparisons.items()]
     return _grid(["measure", "durable_queue", "compared with (ratio)"], lines)
 

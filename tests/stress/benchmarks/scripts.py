@@ -302,7 +302,8 @@ def _rows_of_growth(files: int, times: int) -> Iterator[Row]:
                 11,
                 measure=measure,
                 ours=show(median(many)),
-                against=f"{files:,} files: {show(median(few))}",
+                # The table of scripts has the time of these files already.
+                against=f"{files:,} files" + (f": {show(median(few))}" if field == "peak" else ""),
                 ratio=median([one / other for one, other in zip(many, few, strict=True)]),
                 section="scripts",
             )

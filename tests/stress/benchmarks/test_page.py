@@ -45,7 +45,7 @@ def test_a_run_replaces_every_figure(monkeypatch):
     machine, *tables = re.findall(r"<!-- measured: \w+ -->(.*?)<!-- end of", text(), re.DOTALL)
     assert "an abacus" in machine
     assert sorted(row for table in tables for row in table.strip().splitlines()[2:]) == sorted(
-        f"| row of {section} | 1 s |  |" for section in page.SECTIONS
+        f"| row of {section} | 1 s |" for section in page.SECTIONS
     )
 
 

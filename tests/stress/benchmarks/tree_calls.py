@@ -12,7 +12,7 @@ from typing import Final
 from durable_queue import DurableQueue, TaskStatus, task
 from tests.stress.benchmarks import trees
 from tests.stress.benchmarks.filling import storage_of
-from tests.stress.benchmarks.functions import FEW, MANY
+from tests.stress.benchmarks.functions import MANY
 from tests.stress.benchmarks.measuring import (
     Table,
     alternate,
@@ -22,6 +22,9 @@ from tests.stress.benchmarks.measuring import (
     median,
     rounds,
 )
+
+_FEW: Final = 5_000
+"""More than the adapter's cache of rows holds. A tree that fits into that cache costs up to a third less."""
 
 _SLOTS: Final = 8
 _CALLS: Final = ("hold", "release", "cancel")
@@ -36,7 +39,7 @@ def summed_tomorrow(count: int) -> int:
 
 def tables(quick: bool) -> Iterator[Table]:
     """Measure."""
-    few, many = (50, 500) if quick else (FEW, MANY)
+    few, many = (50, 500) if quick else (_FEW, MANY)
     yield _stopping(few, many, rounds(quick))
     yield _counting(many, rounds(quick))
 
