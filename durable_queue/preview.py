@@ -77,11 +77,16 @@ class Preview:
         run_at: datetime | None = None,
         priority: int | None = None,
     ) -> str:
-        """See `DurableQueue.reschedule`. The extra run of a schedule gets the id ``"extra run"``."""
+        """See `DurableQueue.reschedule`. It needs no encryption key.
+
+        The first extra run of a schedule gets the id ``"extra run"``, the next one ``"extra run 2"``, and so on.
+        """
         check_name(task_id, "task_id")
         delay, run_at, priority = checked_reschedule_options(delay, run_at, priority)
+        # Extra runs are the only tasks that a preview adds.
+        extra_id = f"extra run {len(self._tx.new) + 1}" if self._tx.new else "extra run"
         return await self._try(
-            reschedule(self._tx, task_id, delay=delay, run_at=run_at, priority=priority, extra_id="extra run")
+            reschedule(self._tx, task_id, delay=delay, run_at=run_at, priority=priority, extra_id=extra_id)
         )
 
     async def purge(
@@ -113,7 +118,7 @@ class Preview:
 
 
 async def reschedule_in(preview: Preview, task_id: str, delay: timedelta | None, priority: int | None) -> str:
-    """Call `Preview.reschedule`. Release 0.6.0 had only this function."""
+    """Call `Preview.reschedule`. This function stays because 0.6.0 has released its name."""
     return await preview.reschedule(task_id, delay=delay, priority=priority)
 
 

@@ -78,6 +78,18 @@ async def test_a_preview_tells_what_reschedule_then_does(queue, clock):
     assert preview.changes == {"b1": await queue.get_task("b1")} != {"b1": before}
 
 
+async def test_a_preview_keeps_each_extra_run(make_queue):
+    """S6.10."""
+    queue = make_queue(work=succeed)
+    for name in "first", "second":
+        await queue.schedule(name, Work(), every=timedelta(hours=1))
+    preview = queue.preview()
+
+    ids = [await preview.reschedule(one.task_id, delay=0) for one in await queue.schedules()]
+
+    assert ids == list(preview.changes) == ["extra run", "extra run 2"]
+
+
 async def test_held_tasks_and_the_way_to_reopen_one_are_data(queue):
     assert (await queue.explain("ab1")).retries == ("b1",)
     await queue.retry("b1", dependents=True)
