@@ -75,7 +75,7 @@ class AdaptiveConcurrency:
         min: the minimum number of slots, at least 1.
         max: the maximum number of slots.
         every: the shortest time between two decisions. Unless a ceiling is reached, a decision also waits until as many
-            attempts have ended as there are slots, or 1,000.
+            attempts have ended as there are slots, but for at most 1,000.
         max_cpu: the ceiling for `SystemLoad.cpu`, or None.
         max_memory: the ceiling for `SystemLoad.memory`, or None.
         load: returns the load; by default from psutil (``pip install "durable-queue[load]"``). Only called

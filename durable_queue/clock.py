@@ -243,9 +243,9 @@ class FakeQueueClock(QueueClock):
         each timer's own time while it fires. A timer that a callback arms within the span fires within it
         too.
 
-        That holds only for timers of the caller's event loop, or of none. A timer of another loop, such as that of a
-        `BlockingQueue`, fires later in that loop and may see a later time. To move the clock of a running queue, use
-        ``durable_queue.testing.advance``.
+        That holds for the timers of the caller's event loop, and for those that were armed outside any loop. A timer of
+        another loop, such as that of a `BlockingQueue`, fires later in that loop and may see a later time. To move the
+        clock of a running queue, use ``durable_queue.testing.advance``.
 
         Args:
             delta: by how much, not negative; zero fires what is due already.

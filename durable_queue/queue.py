@@ -1333,7 +1333,7 @@ class DurableQueue:
             ValueError: an argument has an impossible value, or both `delay` and `run_at` are given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
             QueueStateError: the consumer is too old for this call.
-            EncryptionError: the next run of a schedule is older than the encryption, and this queue has no key.
+            EncryptionError: an extra run would copy a run from before the encryption, and this queue has no key.
         """
         from durable_queue._engine.methods.operations import Reschedule
 

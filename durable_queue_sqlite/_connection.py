@@ -74,7 +74,7 @@ class _Call(Generic[_Result]):
         self._name = name
         self._operation = operation
         self._arguments = arguments
-        self._value: _Result
+        self._value: Any = None
         self._error: BaseException | None = None
 
     def __repr__(self) -> str:
@@ -92,14 +92,14 @@ class _Call(Generic[_Result]):
         session.is_cancelled = None
 
     def outcome(self) -> _Result:
-        """Return the value, or raise the error; call it once."""
+        """Return the value, or raise the error, and forget it."""
         # The thread keeps its last call until the next one, and must not keep the records of a large write or read.
         self._arguments = ()
         error, self._error = self._error, None
         if error is not None:
             raise error
-        value = self._value
-        del self._value
+        value: _Result = self._value
+        self._value = None
         return value
 
 

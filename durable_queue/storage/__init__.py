@@ -30,6 +30,8 @@ from durable_queue.changes import (
     WriteConflictError,
 )
 from durable_queue.health import Survey
+
+# These three are for the SQLite adapter, which imports only public modules. They skip the converters of `StoredTask`.
 from durable_queue.storage._copies import BLANK as BLANK
 from durable_queue.storage._copies import freeze_checked as freeze_checked
 from durable_queue.storage._copies import thaw as thaw

@@ -207,10 +207,11 @@ def count_by_status(session: Session) -> dict[TaskStatus, int]:
     SQLite counts a whole table several times as fast as a range of an index. So the status that was the most frequent
     last time is not counted: it has the tasks that the others leave of the total.
     """
-    found = counts(session.fetch(queries.COUNT_BY_STATUS, (STATUS_CODES[session.most_frequent],)))
-    total = found[session.most_frequent]
-    others = sum(found.values()) - total
-    found[session.most_frequent] = total - others
+    left_out = STATUS_CODES[session.most_frequent]
+    by_code = dict(session.fetch(queries.COUNT_BY_STATUS, (left_out,)))
+    total = by_code.pop("total")
+    by_code[left_out] = total - sum(by_code.values())
+    found = counts(by_code.items())
     session.most_frequent = max(found, key=found.__getitem__)
     return found
 

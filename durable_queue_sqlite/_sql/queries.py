@@ -266,15 +266,14 @@ WHERE expires_at IS NOT NULL AND attempts = 0 AND status IN (0, 1, 3)
 MAX_SEQUENCE: Final = "SELECT max(sequence) FROM tasks INDEXED BY by_sequence"
 
 COUNT_BY_STATUS: Final = """
-SELECT code.value, CASE code.value
-    WHEN ? THEN (SELECT count(*) FROM tasks)
-        - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status < 0)
-        - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status > 6)
-    ELSE (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = code.value)
-END
-FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code
+SELECT code.value, (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = code.value)
+FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code WHERE code.value <> ?
+UNION ALL
+SELECT 'total', (SELECT count(*) FROM tasks)
+    - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status < 0)
+    - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status > 6)
 """
-"""The count of each status, except for the given one, which gets the total. A damaged status counts nowhere."""
+"""The count of each status but one, and the total. A row with a damaged status counts nowhere."""
 
 COUNT_BY_MINUTE: Final = """
 SELECT (max(updated_at, ?) - ?) / 60000000 AS minute, count(*)
@@ -469,7 +468,7 @@ SELECT
 """
 """The first two counts are as of the last claim, and the next two correct them for `now`: a survey never writes.
 
-There is no stage above 2. A range without an end spares SQLite a comparison for each task."""
+``stage >= 2`` finds the same tasks as ``stage = 2``, and spares SQLite a comparison for each of them."""
 
 READY_SINCE: Final = """
 WITH RECURSIVE found (rank) AS (

@@ -369,7 +369,7 @@ def read(row: Row) -> StoredTask:  # noqa: PLR0915 - one statement for each colu
     return task
 
 
-def counts(rows: list[Row]) -> dict[TaskStatus, int]:
+def counts(rows: Iterable[Row]) -> dict[TaskStatus, int]:
     """Return the count of every status, from rows of a status and a number."""
     counted: dict[int, int] = dict(rows)
     return {status: counted.get(code, 0) for status, code in STATUS_CODES.items()}

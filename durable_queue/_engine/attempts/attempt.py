@@ -340,7 +340,7 @@ class Attempt:
         self._raise_if_given_up(value)
 
         self._phase = "returned"
-        # Without a cache only a path is suspect, and most functions return None.
+        # An uncached call is repeated only if its result holds a path, so None needs no check.
         may_be_spoiled = may_be_spoiled and (task_type.cache or value is not None)
         if may_be_spoiled and await self._is_spoiled(task_type, value, subprocesses):
             task_type.notices.warn(REPEATED_AFTER_SIGNAL)

@@ -231,7 +231,7 @@ class _Search:
             if not (deeper or new):
                 return best
             await self._read(self._lanes, deeper + new, self._depth(limit, deeper, new))
-            # Heads may be too early, so that many lanes turn out to have nothing. Doubling keeps the rounds few.
+            # The known head of a lane may be out of date, so a read may find nothing. Doubling keeps the rounds few.
             most_new_lanes = max(most_new_lanes, min(2 * most_new_lanes, READ_BATCH))
 
     async def _made_ready_by_key(self) -> dict[str, list[StoredTask]]:

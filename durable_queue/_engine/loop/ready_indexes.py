@@ -13,9 +13,9 @@ that work:
 - `WaitingLines` has the tasks that were passed over for such a task or for a rate. The first two indexes leave them out
   until their line opens.
 
-The indexes refer to each other, so they change together, and only here. They follow every transaction that this queue
-has stored. They are dropped when the storage may have changed in another way. Nothing in them is stored: after a drop,
-the next claim rebuilds what it needs.
+A claim fills the indexes as it searches. They refer to each other, so `ReadyIndexes` keeps them in step with the
+storage. It has them follow every transaction that this queue has stored. It drops them when the storage may have
+changed in another way. Nothing in them is stored: after a drop, the next claim rebuilds what it needs.
 """
 
 from __future__ import annotations

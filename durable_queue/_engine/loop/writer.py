@@ -56,7 +56,7 @@ CALLS_PER_WRITE = 256
 """How many public calls share one write at most."""
 
 LARGE_WRITE = 1000
-"""Above this many changes, preparing a write takes some milliseconds."""
+"""A write with more changes gives the event loop a turn first."""
 
 MAX_REPEATED_CONFLICTS = 20
 """How often a write may conflict with tasks that it has read again; more means a fault of the storage."""
