@@ -674,8 +674,8 @@ class DurableQueue:
 
         Args:
             graph: the tasks and their dependencies.
-            key: makes the call safe to repeat, from any process. While any task of the graph is stored, the call stores
-                nothing. Every node then needs a name, because its id is made from the key and the name.
+            key: makes the call safe to repeat, from any process. Every node then needs a name, because its id is made
+                from the key and the name. While a task with any of these ids is stored, the call stores nothing.
             group: the group of the nodes that have no group of their own.
 
         Returns:
