@@ -15,7 +15,7 @@ from typing import Any, TypeAlias, TypeVar
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.errors import CorruptRecordError, StorageClosedError, StorageError
 from durable_queue.storage import KeysInUse
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask
 from durable_queue_sqlite._errors import error_for, kind_of
 from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from durable_queue_sqlite._file.locks import LogLock, check_log
@@ -53,7 +53,7 @@ class Session:
         is_new_consumer: whether `changes_elsewhere` has not run since the lock was acquired.
         last_own_row: the last row number given out as of the last own write.
         cache: the rows that can be updated without a SELECT.
-        most_frequent: the status that had the most tasks at the last count.
+        most_frequent: the code of the status that had the most tasks at the last count; None before the first.
         links: the links of chains that were read ahead.
         has_markers: whether any effect is marked as done, as of the last own write.
         has_steps: whether any step may be stored, likewise.
@@ -122,7 +122,7 @@ class Session:
         self.last_own_row = 0
         self.cache = RowCache()
         self.links = Links()
-        self.most_frequent = TaskStatus.COMPLETED
+        self.most_frequent: int | None = None
         self.has_markers = self.has_steps = False
         self.has_edges: bool | None = None
         self.keys_in_use = _NO_KEYS

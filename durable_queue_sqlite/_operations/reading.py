@@ -207,13 +207,13 @@ def count_by_status(session: Session) -> dict[TaskStatus, int]:
     SQLite counts a whole table several times as fast as a range of an index. So the status that was the most frequent
     last time is not counted: it has the tasks that the others leave of the total.
     """
-    left_out = STATUS_CODES[session.most_frequent]
-    by_code = dict(session.fetch(queries.COUNT_BY_STATUS, (left_out,)))
-    total = by_code.pop("total")
-    by_code[left_out] = total - sum(by_code.values())
-    found = counts(by_code.items())
-    session.most_frequent = max(found, key=found.__getitem__)
-    return found
+    left_out = session.most_frequent
+    with session.snapshot():
+        by_code = dict(session.fetch(queries.COUNT_BY_STATUS, (left_out,)))
+        if left_out is not None:
+            by_code[left_out] = scalar(session, queries.COUNT_ALL) - sum(by_code.values())
+    session.most_frequent = max(by_code, key=by_code.__getitem__)
+    return counts(by_code.items())
 
 
 def count_by_minute(session: Session, status: int, since: int, limit: int) -> dict[datetime, int]:

@@ -267,13 +267,16 @@ MAX_SEQUENCE: Final = "SELECT max(sequence) FROM tasks INDEXED BY by_sequence"
 
 COUNT_BY_STATUS: Final = """
 SELECT code.value, (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status = code.value)
-FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code WHERE code.value <> ?
-UNION ALL
-SELECT 'total', (SELECT count(*) FROM tasks)
+FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code WHERE code.value IS NOT ?
+"""
+"""The count of each status, except for the given one. Counting a range of the index is faster than grouping it."""
+
+COUNT_ALL: Final = """
+SELECT (SELECT count(*) FROM tasks)
     - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status < 0)
     - (SELECT count(*) FROM tasks INDEXED BY by_status WHERE status > 6)
 """
-"""The count of each status but one, and the total. A row with a damaged status counts nowhere."""
+"""A row with a damaged status is not counted."""
 
 COUNT_BY_MINUTE: Final = """
 SELECT (max(updated_at, ?) - ?) / 60000000 AS minute, count(*)
@@ -302,7 +305,6 @@ COUNT_GROUP: Final = """
 SELECT code.value, (SELECT count(*) FROM tasks INDEXED BY by_group WHERE group_name = ? AND status = code.value)
 FROM json_each('[0, 1, 2, 3, 4, 5, 6]') AS code
 """
-"""Counting a range of the index is faster than grouping it."""
 
 IDS_LIKE: Final = "SELECT id FROM tasks WHERE id GLOB ? ORDER BY id DESC LIMIT ?"
 

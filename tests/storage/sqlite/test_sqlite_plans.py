@@ -29,7 +29,7 @@ SCANS = {
     "SWEEP_REQUESTS": {"consumer_requests"},
     "VOID_REQUESTS": {"consumer_requests"},
     "IDS_LIKE": {"tasks USING INDEX sqlite_autoindex_tasks_1"},
-    "COUNT_BY_STATUS": {"tasks USING INDEX by_sequence"},
+    "COUNT_ALL": {"tasks USING INDEX by_sequence"},
     "GET_ALL": {"task"},
     "READY_IDS": {"tasks USING INDEX by_readiness"},
     "SURVEY": {"tasks USING INDEX by_readiness"},
