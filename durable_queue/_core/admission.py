@@ -35,7 +35,7 @@ from durable_queue.errors import (
     why_not_stored,
 )
 from durable_queue.events import TaskEnqueued
-from durable_queue.storage._copies import freeze, thaw
+from durable_queue.storage import freeze, thaw
 from durable_queue.storage._ordering import dependencies_first
 from durable_queue.tasks import StoredTask, TaskStatus
 

@@ -16,7 +16,7 @@ from durable_queue._core.failures import cancelled_failure, expired_failure
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
-from durable_queue.storage._copies import freeze, thaw
+from durable_queue.storage import freeze, thaw
 from durable_queue.tasks import Children, StoredTask, TaskFailure, TaskStatus, kind_of, were_attempts_reset
 
 PENDING = TaskStatus.PENDING

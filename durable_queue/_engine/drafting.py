@@ -35,7 +35,7 @@ from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import QueueClock, is_past_only_by_default
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
-from durable_queue.storage._copies import BLANK, freeze, thaw
+from durable_queue.storage import BLANK, freeze, thaw
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, to_micros
 
 _UUID7_MARKS = 7 << 76 | 0b10 << 62

@@ -23,7 +23,7 @@ from durable_queue._util.json_text import JsonText
 from durable_queue.clock import EPOCH
 from durable_queue.encryption._cipher import Cipher, Place, error_of_task
 from durable_queue.errors import DecryptionError, PayloadError
-from durable_queue.storage._copies import freeze, thaw
+from durable_queue.storage import freeze, thaw
 from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 _SCHEDULE = "$schedule"

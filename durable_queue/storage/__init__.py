@@ -31,8 +31,9 @@ from durable_queue.changes import (
 )
 from durable_queue.health import Survey
 
-# These three are for the SQLite adapter, which imports only public modules. They skip the converters of `StoredTask`.
+# These four are only for the library and its SQLite adapter. They skip the converters of `StoredTask`.
 from durable_queue.storage._copies import BLANK as BLANK
+from durable_queue.storage._copies import freeze as freeze
 from durable_queue.storage._copies import freeze_checked as freeze_checked
 from durable_queue.storage._copies import thaw as thaw
 from durable_queue.storage._folding import fold_changes, fold_entries
