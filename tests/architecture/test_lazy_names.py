@@ -168,7 +168,8 @@ def test_each_public_module_can_be_the_first_that_is_imported(modules, tmp_path)
     """The package imports nothing by itself, so no order of imports hides a circle."""
     program = f"""
 import asyncio, attrs, cattrs, os, sys
-sys.dont_write_bytecode, sys.pycache_prefix = False, {str(tmp_path)!r}
+if sys.dont_write_bytecode:
+    sys.dont_write_bytecode, sys.pycache_prefix = False, {str(tmp_path)!r}
 for name in {modules!r}:
     if os.fork() == 0:
         __import__(name)

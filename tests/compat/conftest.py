@@ -1,13 +1,12 @@
 import secrets
 import shutil
-from functools import cache
 from pathlib import Path
 
 import pytest
 
 from durable_queue.storage import ForwardingStorage
 from tests.compat.releases import COMMITS, THIS_RELEASE
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.helpers.earlier_releases import packages_of
 
 
 @pytest.fixture(params=["bare", "forwarded"])
@@ -17,18 +16,9 @@ def wrap(request):
 
 
 @pytest.fixture(scope="session")
-def source_of(tmp_path_factory):
+def source_of():
     """A function from the number of a release, or "this", to the folder of its packages."""
-
-    @cache
-    def source_of(release):
-        if release == "this":
-            return THIS_RELEASE
-        folder = tmp_path_factory.mktemp("release")
-        shutil.unpack_archive(archive_of(COMMITS[release], folder), folder)
-        return folder
-
-    return source_of
+    return lambda release: THIS_RELEASE if release == "this" else packages_of(COMMITS[release])
 
 
 @pytest.fixture(scope="module")

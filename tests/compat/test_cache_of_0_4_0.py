@@ -1,7 +1,6 @@
 """An upgrade from 0.4.0 pays for nothing again. The entries are made by that release itself."""
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,8 +9,8 @@ import pytest
 
 from durable_queue.encryption import new_key
 from tests.compat.releases import THIS_RELEASE
+from tests.helpers.earlier_releases import packages_of
 from tests.script.edited import ADVICE, NO_EFFECTS
-from tests.storage.sqlite.earlier_program import archive_of
 
 pytestmark = pytest.mark.slow
 
@@ -21,10 +20,8 @@ RESULT = "-> SMALL A 0 SMALL A 1 6"
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release")
-    shutil.unpack_archive(archive_of("2c04459", folder), folder)
-    return folder
+def release():
+    return packages_of("2c04459")
 
 
 @pytest.fixture

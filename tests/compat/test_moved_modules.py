@@ -5,7 +5,7 @@ import pytest
 from durable_queue._compat.modules import PRESENT_NAMES
 from tests.architecture.sources import MODULES
 from tests.compat.releases import THIS_RELEASE, output_of
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.helpers.earlier_releases import packages_of
 
 pytestmark = pytest.mark.slow
 
@@ -22,7 +22,7 @@ keys = Keys([new_key()])
 pickle.dump((keys, keys.ids), sys.stdout.buffer)
 """
     read = "import pickle, sys; keys, ids = pickle.load(sys.stdin.buffer); print(keys.ids == ids)"
-    data = output_of(write, archive_of("75df17a1", tmp_path), tmp_path)
+    data = output_of(write, packages_of("75df17a1"), tmp_path)
     assert b"durable_queue._encryption.cipher" in data
 
     assert output_of(read, THIS_RELEASE, tmp_path, data).split() == [b"True"]

@@ -1,7 +1,6 @@
 """A run that 0.4.0 has left unfinished is finished by this release. That release itself begins it."""
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -10,7 +9,7 @@ import pytest
 
 from durable_queue.encryption import new_key
 from tests.compat.releases import THIS_RELEASE
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.helpers.earlier_releases import packages_of
 
 pytestmark = pytest.mark.slow
 
@@ -48,10 +47,8 @@ print(*run(Tool().merge.bind(), sys.argv[1], encryption=Keys(sys.argv[2:]) if sy
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("release")
-    shutil.unpack_archive(archive_of("2c04459", folder), folder)
-    return folder
+def release():
+    return packages_of("2c04459")
 
 
 @pytest.fixture(autouse=True)

@@ -1,7 +1,6 @@
 """A value that 0.4.0 accepts has the same text and facts today, because they name cache entries and runs."""
 
 import os
-import shutil
 import subprocess
 import sys
 
@@ -9,7 +8,7 @@ import pytest
 
 from tests.compat.releases import THIS_RELEASE
 from tests.docs.pages import ROOT
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.helpers.earlier_releases import packages_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
@@ -40,16 +39,15 @@ for kind, values in kinds.VALUES.items():
 """
 
 
-def test_the_stored_form_of_a_value_is_that_of_0_4_0(tmp_path):
+def test_the_stored_form_of_a_value_is_that_of_0_4_0():
     """S2.2: that includes the texts and dicts which look like the stored form of NaN."""
-    shutil.unpack_archive(archive_of("2c04459", tmp_path), tmp_path)
 
     def stored_by(library):
         environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(library), str(ROOT)])}
         command = [sys.executable, "-BPc", PROGRAM]
         return set(subprocess.check_output(command, env=environment, text=True).splitlines())
 
-    earlier, today = stored_by(tmp_path), stored_by(THIS_RELEASE)
+    earlier, today = stored_by(packages_of("2c04459")), stored_by(THIS_RELEASE)
 
     assert earlier - today == set()
     assert len(today) > len(earlier) > 500

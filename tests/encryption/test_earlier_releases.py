@@ -5,14 +5,15 @@ import pytest
 from durable_queue import DurableQueue, EncryptionError
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.encryption.support import SECRET, echo, files_with_secret, old
-from tests.storage.sqlite.earlier_program import archive_of, earlier_program
+from tests.helpers.earlier_releases import packages_of
+from tests.storage.sqlite.earlier_program import earlier_program
 
 pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(params=["d8ad652", "4901caf", "c8d82c2"])
-def earlier(request, tmp_path, tmp_path_factory):
-    release = archive_of(request.param, tmp_path_factory.mktemp("release"))
+def earlier(request, tmp_path):
+    release = packages_of(request.param)
     with earlier_program(release, tmp_path / "queue.db") as ask:
         yield ask
 

@@ -8,7 +8,8 @@ from durable_queue import BlockingQueue, DurableQueue, ManualGate, TaskStatus
 from durable_queue import task as task_function
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.operate.support import FUTURE, Mail, nightly, store, task
-from tests.storage.sqlite.earlier_program import archive_of, earlier_program
+from tests.helpers.earlier_releases import packages_of
+from tests.storage.sqlite.earlier_program import earlier_program
 
 pytestmark = pytest.mark.medium
 
@@ -151,7 +152,7 @@ def test_a_consumer_of_0_5_0_refuses(cli, folder):
     """S13.16."""
     store(later())
     before = cli("export q.db")
-    with earlier_program(archive_of("75df17a1", folder), folder / "q.db") as ask:
+    with earlier_program(packages_of("75df17a1"), folder / "q.db") as ask:
         ask("queue.start()")
         refused = cli("reschedule q.db a --delay 0")
 

@@ -8,9 +8,9 @@ import pytest
 from durable_queue._runners.dask.call import unpack_outcome
 from durable_queue._runners.remote import RemoteError
 from tests.compat.releases import output_of
+from tests.helpers.earlier_releases import packages_of
 from tests.integrations.dask.conftest import connect
 from tests.integrations.dask.jobs import Job
-from tests.storage.sqlite.earlier_program import archive_of
 
 
 def test_an_error_that_names_the_earlier_module_keeps_its_class_and_text():
@@ -65,7 +65,7 @@ arguments = Arguments({"number": 21}, (21,), {})
 call = ClusterCall(Tool().double, arguments, record, {}, None, "topic", None, [CurrentSpan(INVALID_SPAN)], cipher)
 sys.stdout.buffer.write(pack_call(call))
 """
-    data = output_of(write, archive_of("75df17a1", tmp_path), tmp_path)
+    data = output_of(write, packages_of("75df17a1"), tmp_path)
 
     async with connect(cluster) as client:
         outcome = await client.submit(pickle.loads, data)

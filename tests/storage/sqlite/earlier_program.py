@@ -1,12 +1,7 @@
 """A program of an earlier release that has the file open, and evaluates what a test sends it."""
 
 import json
-import shutil
-import subprocess
 from contextlib import contextmanager
-from pathlib import Path
-
-import pytest
 
 from tests.storage.sqlite.support import start_python
 
@@ -57,15 +52,6 @@ _PROGRAM = """
     logging.disable()
     asyncio.run(main())
 """
-
-
-def archive_of(commit, folder):
-    """Return the packages of a release as a zip file, from the repository's history."""
-    archive = folder / f"{commit}.zip"
-    command = ["git", "archive", "-o", archive, commit, "durable_queue", "durable_queue_sqlite"]
-    if not shutil.which("git") or subprocess.call(command, cwd=Path(__file__).parents[3]):
-        pytest.skip(f"needs git and a clone with the commit {commit}")
-    return archive
 
 
 @contextmanager

@@ -12,7 +12,8 @@ from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 from durable_queue_sqlite._file import ofd
 from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 from durable_queue_sqlite._file.integrity import find_damage
-from tests.storage.sqlite.earlier_program import archive_of, earlier_program
+from tests.helpers.earlier_releases import packages_of
+from tests.storage.sqlite.earlier_program import earlier_program
 from tests.storage.sqlite.support import other_connection
 
 REFUSED = r"earlier release .* nothing was stored: upgrade"
@@ -44,8 +45,8 @@ def join():
 
 
 @pytest.fixture(scope="module", params=["d8ad652", "4901caf"])
-def release(request, tmp_path_factory):
-    return archive_of(request.param, tmp_path_factory.mktemp("release"))
+def release(request):
+    return packages_of(request.param)
 
 
 @pytest.fixture(name="earlier")

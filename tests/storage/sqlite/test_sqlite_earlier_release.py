@@ -22,7 +22,7 @@ from durable_queue import (
 )
 from durable_queue.testing import advance, run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.helpers.earlier_releases import packages_of
 from tests.storage.sqlite.support import execute, start_python
 
 pytestmark = pytest.mark.medium
@@ -248,8 +248,8 @@ CONSUMER = """
 
 
 @pytest.fixture(scope="module")
-def release(tmp_path_factory):
-    return archive_of("d8ad652", tmp_path_factory.mktemp("release"))
+def release():
+    return packages_of("d8ad652")
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from tests.storage.sqlite.earlier_program import archive_of
+from tests.helpers.earlier_releases import packages_of
 from tests.stress.benchmarks.measuring import ROOT, Row, Table, at_most, fresh_folder
 
 _RELEASE, _COMMIT = "0.5.0", "75df17a1"
@@ -31,15 +31,13 @@ def tables(quick: bool) -> Iterator[Table]:
     """Measure."""
     if not shutil.which("valgrind"):
         raise FileNotFoundError("this benchmark needs valgrind; on Debian: sudo apt-get install valgrind")
-    with fresh_folder() as earlier:
-        try:
-            shutil.unpack_archive(archive_of(_COMMIT, earlier), earlier)
-        except pytest.skip.Exception as missing:
-            raise FileNotFoundError(f"this benchmark {missing}") from None
-        # Counting bytes also compiles each release, which would take long under valgrind.
-        _measure(earlier, "bytes", 100)
-        written = list(_byte_rows(100 if quick else 3_000))
-        counted = list(_instruction_rows(earlier, 20 if quick else 300))
+    try:
+        earlier = packages_of(_COMMIT)
+    except pytest.skip.Exception as missing:
+        raise FileNotFoundError(f"this benchmark {missing}") from None
+    # The bytes come first: their runs compile the library, which would take long under valgrind.
+    written = list(_byte_rows(100 if quick else 3_000))
+    counted = list(_instruction_rows(earlier, 20 if quick else 300))
     yield Table(
         title="Instructions and bytes for each task",
         rows=counted + written,
