@@ -105,6 +105,7 @@ def titles(server):
     return sorted([body["title"] for body in bodies] for bodies in server.applied.values())
 
 
+@pytest.mark.long
 def test_a_thousand_changes_arrive_in_order_through_drops_an_outage_and_ten_kills(server, launch):
     """S32.1. Two changes in a row are of one item, so the second would overtake a retry of the first."""
     draw = random.Random(1)

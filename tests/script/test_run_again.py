@@ -388,6 +388,7 @@ def test_an_encrypted_run_goes_on_after_a_rotation_and_shows_no_argument():
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a_hundred_runs_leave_the_file_as_large_as_three(folder):
     """S30.2, S29.8."""
     for index in range(30):

@@ -7,6 +7,8 @@ import sys
 from collections import Counter
 from datetime import timedelta
 
+import pytest
+
 from durable_queue import RetryPolicy, TaskStatus
 from tests.helpers.platforms import needs_posix
 from tests.helpers.waiting import eventually
@@ -20,6 +22,7 @@ LONG = timedelta(minutes=2)
 
 @needs_posix
 @cuts_connections
+@pytest.mark.long
 async def test_a_thousand_tasks_end_whatever_is_killed(cluster, make, tmp_path):
     """S21.5, S21.6, S21.8: the queue's process is killed ten times, a worker twice, the scheduler once."""
     queue = await make(

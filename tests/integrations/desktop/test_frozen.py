@@ -54,6 +54,7 @@ UNUSED = ("distributed", "dask", "trio", "pytest", "_pytest", "setuptools")
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_path, monkeypatch):
     """One test, because the build takes most of the time. The bar of `run` needs tqdm, which is loaded late."""
     monkeypatch.chdir(tmp_path)

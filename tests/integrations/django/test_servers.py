@@ -28,6 +28,7 @@ def started(project, count):
         *((name, "postgres") for name in ("gunicorn --preload", "uvicorn", "uwsgi")),
     ],
 )
+@pytest.mark.long
 def test_a_task_runs_without_a_request_and_after_a_kill_and_finishes_at_a_stop(project, name):
     """S31.4."""
     task_id = project.value("jobs.work_until_stop.enqueue().id")

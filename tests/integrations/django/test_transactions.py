@@ -116,6 +116,7 @@ def keep_database_open(project):
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the server needs Linux")
+@pytest.mark.long
 def test_each_committed_user_of_a_thousand_gets_one_mail(project, database):
     """S31.1."""
     # A queue that shares the file keeps it open by itself.

@@ -59,6 +59,7 @@ def test_postgres_connects_before_any_queue_is_used(check, postgres, schema):
 @pytest.mark.slow
 @pytest.mark.parametrize("patched", ["early", "late"])
 @pytest.mark.parametrize("check", FORKS)
+@pytest.mark.long
 def test_a_forked_child_runs_no_greenlet_of_a_queue_on_sqlite(check, patched, tmp_path):
     """S13.15, S2.9: no handler finishes a second time in the child, and the child does all its own work."""
     done = run(PROGRAM, patched, check, tmp_path / "q.db")
@@ -67,6 +68,7 @@ def test_a_forked_child_runs_no_greenlet_of_a_queue_on_sqlite(check, patched, tm
 
 @pytest.mark.parametrize("patched", ["early", "late"])
 @pytest.mark.parametrize("check", FORKS)
+@pytest.mark.long
 def test_a_forked_child_runs_no_greenlet_of_a_queue_on_postgres(check, patched, postgres, schema):
     """S13.15, S2.9."""
     done = run(PROGRAM, patched, check, postgres.dsn, schema)

@@ -97,6 +97,7 @@ def test_sigterm_ends_open_streams_and_puts_a_long_task_back(name, tmp_path):
 @pytest.mark.parametrize(
     ("name", "count", "reloads"), [("flask", 4, 10), ("django", 2, 2), ("fastapi", 2, 1)]
 )
+@pytest.mark.long
 def test_reloads_under_load_fail_no_request_and_run_each_task_once(name, count, reloads, tmp_path):
     done = threading.Event()
     may_be_cancelled = {}

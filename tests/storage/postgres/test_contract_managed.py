@@ -20,6 +20,7 @@ class _Managed(test_contract.TestPostgresQueueStorage):
 
 @without_kills
 @without_queries
+@pytest.mark.long
 class TestAsLoginOfGroupRole(_Managed):
     @pytest.fixture
     def open_storage(self, group_login, schema):
@@ -34,6 +35,7 @@ def busy_pool(request, pooler):
 
 @without_kills
 @without_queries
+@pytest.mark.long
 class TestBehindBusyPoolOfSessions(_Managed):
     """This pool never resets a session, so the lock of a killed client would stay."""
 
@@ -52,6 +54,7 @@ class _WithoutLock(PostgresQueueStorage):
 
 
 @without_kills
+@pytest.mark.long
 class TestBehindBusyPoolOfTransactions(_Managed):
     pool = "transaction"
 
