@@ -209,7 +209,7 @@ def count_by_status(session: Session) -> dict[TaskStatus, int]:
     """
     left_out = session.most_frequent
     with session.snapshot():
-        by_code = dict(session.fetch(queries.COUNT_BY_STATUS, (left_out,)))
+        by_code: dict[int, int] = dict(session.fetch(queries.COUNT_BY_STATUS, (left_out,)))
         if left_out is not None:
             by_code[left_out] = scalar(session, queries.COUNT_ALL) - sum(by_code.values())
     session.most_frequent = max(by_code, key=by_code.__getitem__)
