@@ -59,6 +59,7 @@ class Turns:
         self._attempts: WeakKeyDictionary[asyncio.Task[Any], Strand] = WeakKeyDictionary()
         self._ready: list[asyncio.Future[None]] = []
         self._sleeps: dict[concurrent.futures.Future[None], threading.Thread] = {}
+        self._lock = threading.RLock()
 
     def is_idle(self, main_task: asyncio.Task[Any]) -> bool:
         """Whether the attempt with this asyncio task is idle."""
@@ -128,12 +129,14 @@ class Turns:
             CancelledError: the queue's event loop is closed.
         """
         sleeping = self._sleep(span)
-        try:
-            sleep = asyncio.run_coroutine_threadsafe(sleeping, strand.loop)
-        except RuntimeError:
-            sleeping.close()
-            raise asyncio.CancelledError from None
-        self._sleeps[sleep] = threading.current_thread()
+        # The test goes on as soon as the loop sees this sleep. No later sleep or crash may come before its entry.
+        with self._lock:
+            try:
+                sleep = asyncio.run_coroutine_threadsafe(sleeping, strand.loop)
+            except RuntimeError:
+                sleeping.close()
+                raise asyncio.CancelledError from None
+            self._sleeps[sleep] = threading.current_thread()
         sleep.add_done_callback(self._sleeps.pop)
         # Checked only now, because another thread may end the sleeps at any moment.
         if self.is_over:
@@ -151,5 +154,6 @@ class Turns:
 
     def end(self) -> list[tuple[concurrent.futures.Future[None], threading.Thread]]:
         """Refuse further sleeps, and return those that the caller has to cancel, each with the thread that began it."""
-        self.is_over = True
-        return list(self._sleeps.copy().items())
+        with self._lock:
+            self.is_over = True
+            return list(self._sleeps.copy().items())

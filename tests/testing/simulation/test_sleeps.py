@@ -91,9 +91,19 @@ def test_the_timeout_of_a_task_wins_a_tie(seed):
         assert queue.wait(queue.enqueue(doze.bind(60))).last_failure.error_type == "TaskTimeoutError"
 
 
-def test_a_crash_ends_the_sleeps_and_waits_for_their_threads(store, seed):
-    """S33.4."""
+@pytest.mark.parametrize("is_preempted", [False, pytest.param(True, marks=pytest.mark.medium)])
+def test_a_crash_ends_the_sleeps_and_waits_for_their_threads(store, seed, is_preempted, monkeypatch):
+    """S33.4: also if the first thread loses the processor just after the event loop has learnt of its sleep."""
     ended, first = [], 10
+    schedule, delays = asyncio.run_coroutine_threadsafe, [0.2] if is_preempted else []
+
+    def schedule_and_lag(coroutine, loop):
+        future = schedule(coroutine, loop)
+        if delays and threading.current_thread() is not threading.main_thread():
+            time.sleep(delays.pop())
+        return future
+
+    monkeypatch.setattr(asyncio, "run_coroutine_threadsafe", schedule_and_lag)
 
     @task
     def stubborn(number: int) -> None:
