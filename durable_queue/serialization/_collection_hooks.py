@@ -188,7 +188,7 @@ def _array(kind: Any, converter: cattrs.Converter) -> Read:
     hook = converter.get_structure_hook(inner)
     read = partial(_read_array, hook, inner, build)
     if _is_built_in_scalar(converter, inner, hook):
-        # That hook returns a value of the exact type as it is. Comparing all types at once is ten times as fast.
+        # That hook returns a value of the exact type as it is. Comparing all types at once is much faster.
         return lambda value, _: (
             build(value) if type(value) is list and {*map(type, value)} == {inner} else read(value, None)
         )
