@@ -55,9 +55,6 @@ T = TypeVar("T")
 CALLS_PER_WRITE = 256
 """How many public calls share one write at most."""
 
-LARGE_WRITE = 1000
-"""A write with more changes gives the event loop a turn first."""
-
 MAX_REPEATED_CONFLICTS = 20
 """How often a write may conflict with tasks that it has read again; more means a fault of the storage."""
 
@@ -338,11 +335,7 @@ class Writer:
             try:
                 if self.before_write is not None:
                     await self.before_write(tx)
-                changes = tx.changes()
-                if len(changes) > LARGE_WRITE:
-                    # A storage in memory writes without giving the event loop a turn.
-                    await checkpoint()
-                await self._parts.storage.apply(changes)
+                await self._parts.storage.apply(tx.changes())
             except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
                 # If the write has neither calls nor preconditions, a conflict is a fault of the storage.
                 if isinstance(error, WriteConflictError) and (decided or tx.preconditions()):

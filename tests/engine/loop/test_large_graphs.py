@@ -1,20 +1,16 @@
-"""A large graph is stored in steps, between which the event loop gets a turn."""
+"""A large graph is linked in steps, between which the event loop gets a turn."""
 
 import asyncio
 from collections import Counter
 
-import pytest
-
 from durable_queue import DurableQueue, MemoryQueueStorage
 from durable_queue._core import admission
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction
-from durable_queue._engine.loop.writer import LARGE_WRITE
+from durable_queue._core.transaction import CHECKPOINT_EVERY
 from tests.helpers.support import Work
 
 
-@pytest.mark.medium
-async def test_the_loop_gets_turns_while_a_long_chain_is_linked_and_before_it_is_written(clock, monkeypatch):
-    turn, turns_of = 0, {}
+async def test_the_loop_gets_turns_while_a_long_chain_is_linked(clock, monkeypatch):
+    turn, links_by_turn, link = 0, Counter(), admission._linked
 
     async def count_turns():
         nonlocal turn
@@ -22,24 +18,16 @@ async def test_the_loop_gets_turns_while_a_long_chain_is_linked_and_before_it_is
             turn += 1
             await asyncio.sleep(0)
 
-    def watch(owner, name):
-        function, turns = getattr(owner, name), turns_of.setdefault(name, [])
+    def counted_link(*args):
+        links_by_turn[turn] += 1
+        return link(*args)
 
-        def watched(*args):
-            turns.append(turn)
-            return function(*args)
-
-        monkeypatch.setattr(owner, name, watched)
-
-    watch(admission, "_linked")
-    watch(Transaction, "changes")
-    watch(MemoryQueueStorage, "_replace")
+    monkeypatch.setattr(admission, "_linked", counted_link)
     queue = DurableQueue(MemoryQueueStorage(), clock=clock)
     queue.register(Work)
     counting = asyncio.create_task(count_turns())
 
-    await queue.enqueue_chain([Work()] * (LARGE_WRITE + 1))
+    await queue.enqueue_chain([Work()] * 3 * CHECKPOINT_EVERY)
     counting.cancel()
 
-    assert max(Counter(turns_of["_linked"]).values()) == CHECKPOINT_EVERY
-    assert turns_of["changes"][0] < turns_of["_replace"][0]
+    assert max(links_by_turn.values()) == CHECKPOINT_EVERY
