@@ -127,7 +127,7 @@ class QueueClosedError(QueueStateError):
 
 
 class QueueInUseError(DurableQueueError):
-    """Another queue consumes this storage. Nothing was changed.
+    """Another queue consumes this storage, so the call changes nothing.
 
     Either this queue cannot start, or the other queue has not taken a request.
     """

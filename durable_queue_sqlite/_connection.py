@@ -92,7 +92,7 @@ class _Call(Generic[_Result]):
         session.is_cancelled = None
 
     def outcome(self) -> _Result:
-        """Return the value, or raise the error, and forget it."""
+        """Return the value, or raise the error. The call keeps neither afterwards."""
         # The thread keeps its last call until the next one, and must not keep the records of a large write or read.
         self._arguments = ()
         error, self._error = self._error, None

@@ -129,7 +129,7 @@ class Turns:
             CancelledError: the queue's event loop is closed.
         """
         sleeping = self._sleep(span)
-        # The test goes on as soon as the loop sees this sleep. No later sleep or crash may come before its entry.
+        # The test goes on as soon as the loop sees this sleep. A later sleep or a crash must find it in `_sleeps`.
         with self._lock:
             try:
                 sleep = asyncio.run_coroutine_threadsafe(sleeping, strand.loop)
