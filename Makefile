@@ -31,7 +31,7 @@ AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help run test test-all coverage test-windows system-packages lint types check api docs build torture soak bench audit clean
+.PHONY: help run test test-all coverage test-windows system-packages lint types types-linux types-win32 types-darwin check api docs build torture soak bench audit clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-16s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -66,11 +66,14 @@ lint: $(DEV_READY) ## Check style, format and the layers of imports
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-# The check for Linux fills the default cache, which the tests that run mypy use too.
-types: $(DEV_READY) ## Check types for Linux, Windows and macOS
+types: types-linux types-win32 types-darwin ## Check types for Linux, Windows and macOS
+
+# This fills the default cache, which the tests that run mypy use too.
+types-linux: $(DEV_READY)
 	$(BIN)/mypy --platform linux
-	$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32
-	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
+
+types-win32 types-darwin: types-%: $(DEV_READY)
+	$(BIN)/mypy --platform $* --cache-dir .mypy_cache/$*
 
 check: lint types docs test-all ## Everything that must pass before a commit
 
