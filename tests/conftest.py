@@ -25,6 +25,9 @@ TWINS = {
 }
 """For a parameter, a costly value and a cheap one. If a test has both, its costly cases have the marker `medium`."""
 
+LONG_TWINS = {"storage": ("postgres", "sqlite"), "store": ("postgres", "sqlite")}
+"""The same for the marker `long`. PostgreSQL has the contract, the model walk and its own tests at every change."""
+
 TIMEOUT = pytest.StashKey()
 
 
@@ -60,7 +63,9 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.postgres)
         if _is_in_integration_folder(item.path) or item.get_closest_marker("postgres"):
             item.add_marker(pytest.mark.integration)
-    _mark_costly_twins(items)
+    _mark_costly_twins(items, TWINS, pytest.mark.medium)
+    _mark_costly_twins(items, LONG_TWINS, pytest.mark.long)
+    _mark_later_cases(items)
     if config.option.quick:
         _deselect(config, items, lambda item: not _is_quick(item))
     if config.option.without_integration:
@@ -81,13 +86,23 @@ def _is_in_integration_folder(path):
     return not INTEGRATION_FOLDERS.isdisjoint(path.parents)
 
 
-def _mark_costly_twins(items):
-    for name, (costly, cheap) in TWINS.items():
+def _mark_costly_twins(items, twins, marker):
+    for name, (costly, cheap) in twins.items():
         cases = [(item, item.callspec.params[name]) for item in items if _has_parameter(item, name)]
         with_cheap_case = {item.function for item, value in cases if value == cheap}
         for item, value in cases:
             if value == costly and item.function in with_cheap_case:
-                item.add_marker(pytest.mark.medium)
+                item.add_marker(marker)
+
+
+def _mark_later_cases(items):
+    """Give the marker `long` to each case but the first of a test that has the marker `long_after_first`."""
+    seen = set()
+    for item in items:
+        if item.get_closest_marker("long_after_first"):
+            if item.function in seen:
+                item.add_marker(pytest.mark.long)
+            seen.add(item.function)
 
 
 def _put_long_files_first(items):

@@ -20,6 +20,7 @@ def demo(cwd, folder):
 
 @pytest.mark.slow
 @twice_without_warnings("kill_and_resume.py", "count_lines.py")
+@pytest.mark.long
 def test_the_demo_is_killed_goes_on_and_then_skips_every_file(tmp_path):
     """S30.3, S30.9: and it draws no bar into a pipe."""
     for number in range(3000):

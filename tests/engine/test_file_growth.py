@@ -105,6 +105,7 @@ async def test_the_room_of_deleted_tasks_is_used_again(clock, tmp_path):
 
 
 @pytest.mark.parametrize(("is_request", "calls"), [(False, 2000), (True, 200)])
+@pytest.mark.long
 async def test_replacing_calls_leave_one_record_and_a_file_that_stops_growing(
     clock, tmp_path, is_request, calls
 ):

@@ -75,6 +75,7 @@ def test_by_keyboard_a_failed_branch_is_found_explained_and_retried(browser, que
 
 
 @pytest.mark.parametrize("width", [1280, 360])
+@pytest.mark.long_after_first
 def test_a_delayed_task_and_a_schedule_are_started_now(browser, queue, file, web, width):
     """S15.15."""
     delayed = queue.enqueue(Work(), name="reminder", delay=3600)
@@ -192,6 +193,7 @@ def test_progress_comes_from_another_process(browser, queue, file, web):
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(1280, "light"), (360, "dark")])
+@pytest.mark.long_after_first
 def test_the_overview_and_the_timeline_follow_a_tree_from_its_failure_to_its_end(
     browser, queue, file, web, width, scheme
 ):

@@ -180,6 +180,7 @@ def last(result: object, _mail: int) -> object:
 
 
 @pytest.mark.slow
+@pytest.mark.long
 def test_a_hundred_edits_leave_the_file_as_large_as_five(edited):
     """S29.8."""
     rows = "\n@task\ndef rows() -> list[object]:\n    return [f.bind(row).output for row in range(3)]"

@@ -68,6 +68,7 @@ def ask_and_stop(command, listening, file, number):
     ],
     ids=lambda value: value[0] if isinstance(value, list) else value,
 )
+@pytest.mark.long_after_first
 async def test_a_web_server_finishes_its_requests(file, command, name, listening):
     """A signal stops queue and server; a request that is under way can still enqueue, and nothing is interrupted."""
     assert b"enqueued" in ask_and_stop(command, listening, file, signal.Signals[name])

@@ -159,6 +159,7 @@ async def starts_of(seed):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(9))
+@pytest.mark.long_after_first
 async def test_waiting_lines_change_no_start(seed):
     """S3.10."""
     with patch.object(WaitingLines, "join", return_value=False) as join:
@@ -181,6 +182,7 @@ class WithDefaultReads(WithoutReadAhead):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", [WithoutReadAhead, WithDefaultReads])
+@pytest.mark.long_after_first
 async def test_a_remembered_walk_changes_no_start(kind, seed):
     """S3.10: even a single waiting task lets the queue use the same walk for long."""
     with patch.object(WaitingLines, "join", return_value=False):

@@ -44,6 +44,7 @@ def test_pydantic_models_and_numpy_scalars_arrive_as_in_plain_calls(seeds, style
 
 
 @pytest.mark.parametrize(("seeds", "encrypted"), [(range(700, 720), False), (range(800, 820), True)])
+@pytest.mark.long_after_first
 def test_postgres_gives_what_the_plain_calls_give(postgres, seeds, encrypted):
     """S22.13: also where the database has its own ideas of the order of keys and the form of numbers."""
     database = partial(postgres_schema, postgres)

@@ -66,6 +66,7 @@ def test_progress_pause_cancel_retry_and_why_not(start, server, tmp_path):
 
 
 @twice_without_warnings("downloads.py", "downloads_tk.py", "downloads_qt.py")
+@pytest.mark.long_after_first
 def test_a_paused_download_stays_paused_and_resumes_where_it_was(start, server, tmp_path):
     program = start("slow", "slowplain", "slowlast")
     program.shows(slow="running 50%", slowplain="running 50%", slowlast="pending")
@@ -165,6 +166,7 @@ def test_an_interrupted_task_is_put_back(start, tmp_path, interrupt):
     assert stored(tmp_path) == [("pending", 0)]
 
 
+@pytest.mark.long_after_first
 def test_a_second_start_hands_over_and_shows_the_first_window(start, server, tmp_path):
     """The first has no free slot and is paused, so no handler could show the window."""
     first = start("slow1", "slow2")
@@ -199,6 +201,7 @@ def test_a_second_start_takes_over_from_a_first_that_is_finishing(start, server,
     assert server.requests.count("slow") == 1
 
 
+@pytest.mark.long_after_first
 def test_a_start_on_a_full_disk_after_a_kill(start, server, tmp_path):
     """A limit on the size of files stands for the disk; SQLite needs 32 KiB to open the database."""
     killed = start("slow")

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the browser is 
 
 
 @pytest.mark.parametrize(("name", "database"), [("gunicorn", "shared"), ("uvicorn", "postgres")])
+@pytest.mark.long_after_first
 def test_a_superuser_logs_in_and_retries_a_task(project, name):
     """S31.6."""
     project.configure("""

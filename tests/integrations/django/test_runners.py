@@ -36,6 +36,7 @@ def test_with_a_database(db):
     ],
     ids=["django", "parallel on postgres", "pytest"],
 )
+@pytest.mark.long_after_first
 def test_the_tests_of_a_site_pass_and_leave_the_real_queue_alone(project, command, least):
     """S31.2, S31.5, S31.6."""
     project.shell("jobs.echo.enqueue()")
@@ -80,6 +81,7 @@ class First(TestCase):
 @pytest.mark.parametrize(
     "command", ["manage.py test shop.first", "-m pytest --ds mysite.settings shop/first.py"]
 )
+@pytest.mark.long_after_first
 def test_the_first_test_has_only_the_tasks_of_migrations_that_it_runs_itself(project, command):
     """S31.5."""
     project.append("shop/migrations/0001_echo.py", MIGRATION)

@@ -45,6 +45,7 @@ def test_a_task_runs_without_a_request_and_after_a_kill_and_finishes_at_a_stop(p
 
 
 @pytest.mark.parametrize("name", ["gunicorn --preload", "uwsgi"])
+@pytest.mark.long_after_first
 def test_workers_take_over_and_reload_although_the_master_has_used_the_queue(project, name):
     edit(
         project.folder / "mysite/wsgi.py",

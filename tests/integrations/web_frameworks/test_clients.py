@@ -65,6 +65,7 @@ def output_of(program, folder):
 
 
 @pytest.mark.parametrize("program", [FASTAPI, FLASK, DJANGO], ids=["fastapi", "flask", "django"])
+@pytest.mark.long_after_first
 def test_two_clients_in_turn_each_get_their_report(program, tmp_path):
     assert output_of(program, tmp_path).count('["completed", "1 pages"]') == 2
 

@@ -29,6 +29,7 @@ def run(*arguments):
 
 
 @pytest.mark.parametrize("patched", ["early", "late"])
+@pytest.mark.long_after_first
 def test_every_kind_of_handler_runs_on_sqlite(patched, tmp_path):
     """S13.15: `gunicorn --preload` patches after the imports."""
     done = run(PROGRAM, patched, "handlers", tmp_path / "q.db")
@@ -36,6 +37,7 @@ def test_every_kind_of_handler_runs_on_sqlite(patched, tmp_path):
 
 
 @pytest.mark.parametrize("patched", ["early", "late"])
+@pytest.mark.long_after_first
 def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(patched, postgres, schema):
     """S13.15."""
     done = run(PROGRAM, patched, "handlers", postgres.dsn, schema)

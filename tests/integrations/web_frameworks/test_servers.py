@@ -30,6 +30,7 @@ def serve_one_more(name, folder, **options):
 
 @pytest.mark.parametrize("name", ["fastapi", "flask", "django", "django-gevent"])
 @twice_without_warnings("web_fastapi.py", "web_flask.py", "web_django.py", "web_tasks.py", "web_gunicorn.py")
+@pytest.mark.long_after_first
 def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name, tmp_path):
     with serve(name, tmp_path) as server:
         assert server.request("POST", "/reports?pages=many")[0] == 422
@@ -53,6 +54,7 @@ def test_every_worker_streams_and_cancels_and_a_killed_consumer_is_replaced(name
 
 @pytest.mark.parametrize("name", ["fastapi", "flask"])
 @twice_without_warnings("web_outage.py")
+@pytest.mark.long_after_first
 def test_a_worker_that_starts_during_an_outage_serves_logs_a_refusal_and_later_runs_tasks(name, tmp_path):
     with serve(name, tmp_path, workers=1, is_down=True) as server:
         (tmp_path / "down").rename(tmp_path / "refusing")
@@ -67,6 +69,7 @@ def test_a_worker_that_starts_during_an_outage_serves_logs_a_refusal_and_later_r
 
 
 @pytest.mark.parametrize("name", ["fastapi", "flask"])
+@pytest.mark.long_after_first
 def test_sigterm_lets_a_task_finish_within_the_grace(name, tmp_path):
     with serve(name, tmp_path) as server:
         task_id, consumer = server.begin_task()
@@ -82,6 +85,7 @@ def test_sigterm_lets_a_task_finish_within_the_grace(name, tmp_path):
 
 
 @pytest.mark.parametrize("name", ["fastapi", "django", "django-gevent"])
+@pytest.mark.long_after_first
 def test_sigterm_ends_open_streams_and_puts_a_long_task_back(name, tmp_path):
     with serve(name, tmp_path, grace=0.2) as server:
         task_id, _ = server.begin_task()
@@ -150,6 +154,7 @@ def test_reloads_under_load_fail_no_request_and_run_each_task_once(name, count, 
     ("name", "module"),
     [("fastapi-dev", "web_fastapi.py"), ("flask-dev", "web_tasks.py"), ("django-dev", "web_tasks.py")],
 )
+@pytest.mark.long_after_first
 def test_after_an_edit_the_new_code_runs_the_task(name, module, tmp_path):
     with serve(name, tmp_path, grace=0) as server:
         task_id, old = server.begin_task()

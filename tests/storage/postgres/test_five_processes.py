@@ -12,6 +12,7 @@ from tests.stress.torture.postgres_events import BRIEF
 @needs_posix
 @pytest.mark.postgres
 @pytest.mark.slow
+@pytest.mark.long
 def test_nothing_is_lost_or_repeated_while_processes_connections_and_the_server_end(tmp_path):
     five = FiveProcesses(tmp_path, seed=1, pace=0.2)
 

@@ -25,6 +25,7 @@ def pay(dsn: str, schema: str) -> str:
 
 
 @pytest.mark.parametrize("place", ["thread", "process", pytest.param("dask", marks=pytest.mark.slow)])
+@pytest.mark.long_after_first
 async def test_marked_effects_happen_once(
     open_postgres, postgres, schema, place, stack, tmp_path, monkeypatch
 ):

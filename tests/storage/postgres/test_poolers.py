@@ -52,6 +52,7 @@ async def test_sqlalchemy_leaves_no_prepared_statement_in_a_pool(pooler, program
     assert len(await queue.get_tasks()) == 16
 
 
+@pytest.mark.long
 def test_starts_and_commands_leave_nothing_in_a_busy_pool_of_transactions(pooler, schema, cli):
     """S28.10."""
     with pooler.busy("transaction", per_second=1000) as dsn:

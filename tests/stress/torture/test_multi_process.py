@@ -11,6 +11,7 @@ pytestmark = pytest.mark.slow
 
 
 @needs_posix
+@pytest.mark.long
 def test_each_call_takes_effect_once_while_processes_are_killed_and_restarted(tmp_path):
     load = MultiProcessLoad(tmp_path, seed=1)
 

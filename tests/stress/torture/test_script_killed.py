@@ -32,6 +32,7 @@ def test_a_script_that_is_killed_at_a_write_gives_the_plain_result(tmp_path):
     sweep("script_sweep", tmp_path, every=9)
 
 
+@pytest.mark.long
 def test_a_script_that_is_killed_while_it_begins_anew_keeps_its_keys(tmp_path):
     """S29.22, S30.17: no payment gets a second key, and no completed call of `cache_by` runs again."""
     sweep("script_payments_sweep", tmp_path, every=7)

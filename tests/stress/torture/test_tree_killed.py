@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
         pytest.param("dask", 15, marks=pytest.mark.integration),
     ],
 )
+@pytest.mark.long_after_first
 def test_a_tree_that_is_killed_at_a_write_gives_the_same_result(tmp_path, place, every):
     """S7.10, S22.6, S23.1, S23.2, S23.5, S23.8: SIGKILL just before or after a commit; no task is stored twice."""
     options = ["--place", place, "--every", str(every), "--folder", tmp_path]
