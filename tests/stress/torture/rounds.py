@@ -147,7 +147,7 @@ def _play(round_: Round, folder: Path) -> None:
         kill = next(kills, None)
         script = round_.scripts[before is not None]
         output = folder / "output.txt"
-        child = fork(output, _run_child, folder, script, Death(kill), before is None)
+        child = fork(output, _run_child, round_, folder, script, Death(kill), before is None)
         _, status = os.waitpid(child, 0)
         is_killed = os.WIFSIGNALED(status) and os.WTERMSIG(status) == signal.SIGKILL
         deaths += is_killed
@@ -169,8 +169,11 @@ def _play(round_: Round, folder: Path) -> None:
     (folder / "report.json").write_text(json.dumps(report))
 
 
-def _run_child(folder: Path, script: Script, death: Death, is_first: bool) -> None:
+def _run_child(round_: Round, folder: Path, script: Script, death: Death, is_first: bool) -> None:
     signal.alarm(LONGEST)
+    if round_.seed is not None:
+        # A drawn scenario earns warnings about its calls, such as for depending on a task that has failed.
+        logging.getLogger("durable_queue").addFilter(lambda line: line.module != "notices")
     asyncio.run(run_process(folder, script, death, patient=is_first))
 
 

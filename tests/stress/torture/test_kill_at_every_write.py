@@ -9,7 +9,10 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork"),
+]
 
 ROOT = Path(__file__).parents[3]
 
@@ -26,9 +29,21 @@ IN_RECOVERY = [
 # The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
 OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
 IN_ORDER = [f"{write}:after order" for write in (9, 14, 19, 29, 38)]
+# These scenarios enqueue tasks that depend on a failed one.
+DRAWN = ["51:before seed:284252", "43:after 18:after seed:284244", "52:after 18:after 1:before seed:284233"]
 
 
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
+def play(folder: Path, rounds: list[str]) -> subprocess.CompletedProcess[str]:
+    chosen = [word for kills in rounds for word in ("--round", kills)]
+    return subprocess.run(
+        [sys.executable, "-m", "tests.stress.torture", "--folder", folder, *chosen],
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=False,
+    )
+
+
 @pytest.mark.parametrize(
     ("rounds", "deaths"),
     [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7), (IN_ORDER, 5)],
@@ -41,15 +56,15 @@ def test_a_process_that_is_killed_at_a_write_loses_nothing(
 
     `invariants.py` has what is checked after each kill, and once the last process has ended what all have begun.
     """
-    chosen = [word for kills in rounds for word in ("--round", kills)]
-    done = subprocess.run(
-        [sys.executable, "-m", "tests.stress.torture", "--folder", tmp_path, *chosen],
-        cwd=ROOT,
-        stdout=subprocess.PIPE,
-        text=True,
-        check=False,
-    )
+    done = play(tmp_path, rounds)
 
     assert done.returncode == 0, done.stdout
     assert f"{len(rounds)} rounds, {deaths} processes killed, 0 rounds with a loss" in done.stdout
     assert ("; 0 requests left open" not in done.stdout) == (rounds is OF_CHANGES), done.stdout
+
+
+def test_a_drawn_scenario_loses_nothing(tmp_path: Path) -> None:
+    done = play(tmp_path, DRAWN)
+
+    assert done.returncode == 0, done.stdout
+    assert f"{len(DRAWN)} rounds, " in done.stdout
