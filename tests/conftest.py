@@ -194,6 +194,12 @@ def long_query_timeout(request, monkeypatch):
         monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 4.0)
 
 
+@pytest.fixture(autouse=True)
+def long_patience(monkeypatch):
+    """Put off the warning of S12.6 about the fake clock. A loaded machine may take five seconds to start a process."""
+    monkeypatch.setattr("durable_queue._engine.methods.standstill.PATIENCE", 120.0)
+
+
 @pytest.fixture(scope="session")
 def postgres():
     """A PostgreSQL server for this process; a test that uses it has the markers `postgres` and `integration`."""
