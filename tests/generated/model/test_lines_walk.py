@@ -182,7 +182,6 @@ class WithDefaultReads(WithoutReadAhead):
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("kind", [WithoutReadAhead, WithDefaultReads])
-@pytest.mark.long_after_first
 async def test_a_remembered_walk_changes_no_start(kind, seed):
     """S3.10: even a single waiting task lets the queue use the same walk for long."""
     with patch.object(WaitingLines, "join", return_value=False):
