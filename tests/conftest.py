@@ -25,7 +25,7 @@ TWINS = {
 }
 """For a parameter, a costly value and a cheap one. If a test has both, its costly cases have the marker `medium`."""
 
-LONG_TWINS = {"storage": ("postgres", "sqlite"), "store": ("postgres", "sqlite")}
+LONG_TWINS = dict.fromkeys(("storage", "store", "new_store"), ("postgres", "sqlite"))
 """The same for the marker `long`. PostgreSQL has the contract, the model walk and its own tests at every change."""
 
 TIMEOUT = pytest.StashKey()

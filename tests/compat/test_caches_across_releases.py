@@ -36,7 +36,9 @@ def start(release, folder, keys):
     return labels, paid
 
 
-@pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(
+    "keys", [[], pytest.param([new_key()], marks=pytest.mark.long)], ids=["plain", "encrypted"]
+)
 @pytest.mark.parametrize(
     ("writer", "reader"), [("0.4.0", "this"), ("0.5.0", "this"), ("this", "0.5.0"), *BOTH_WAYS]
 )

@@ -25,6 +25,7 @@ class TestServer(Earlier):
     durable = claims_whole_store = True
 
 
+@pytest.mark.long
 class TestWrapperAroundSqlite(Earlier):
     store = "Wrapper-sqlite"
     durable = claims_whole_store = answers_expiry = True

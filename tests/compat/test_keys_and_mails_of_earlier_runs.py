@@ -91,7 +91,9 @@ PAID = ("returned", "500 500 500 500 500")
 
 each_release = pytest.mark.parametrize("release", EARLIER_OPTIONS)
 both_ways = pytest.mark.parametrize(("writer", "reader"), BOTH_WAYS)
-plain_and_encrypted = pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
+plain_and_encrypted = pytest.mark.parametrize(
+    "keys", [[], pytest.param([new_key()], marks=pytest.mark.long)], ids=["plain", "encrypted"]
+)
 
 
 @pytest.fixture

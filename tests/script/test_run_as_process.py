@@ -221,6 +221,7 @@ def converting(*arguments, options="", returns="Path", method=None):
         "cache_by and text",
     ],
 )
+@pytest.mark.long_after_first
 def test_a_call_that_returns_a_path_after_ctrl_c_has_ended_its_subprocess_runs_again(how, left):
     """S30.8, S29.7: any other uncached call may have sent a mail."""
     with converting(**how) as process:

@@ -157,6 +157,7 @@ def test_a_corrupt_photo_fails_alone_until_it_is_fixed(desk):
 
 
 @twice_without_warnings("thumbnails.py")
+@pytest.mark.long
 def test_each_change_makes_only_the_thumbnails_that_it_concerns(desk):
     """S29.2, S29.3, S29.5, S30.2."""
     assert desk.run() == NAMES

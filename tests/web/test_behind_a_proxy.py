@@ -42,6 +42,7 @@ def check_pages(client, queue):
     ("of_server", "of_app"), [("/api", ""), ("", "/api"), ("/api", "/api"), ("", "/api/")]
 )
 @pytest.mark.filterwarnings("ignore:The `root_path` parameter is deprecated")
+@pytest.mark.long_after_first
 def test_mounted(queue, prefix, of_server, of_app):
     app = FastAPI(root_path=of_app)
     app.mount(prefix, dashboard(queue, allow_changes=True))

@@ -104,6 +104,7 @@ def test_goes_on_after_a_kill(bench, interrupted):
 
 
 @ends_orphans
+@pytest.mark.long
 def test_any_number_of_kills_fails_no_job(bench, interrupted):
     """S13.12: interruptions use up no attempt and are not bounded: this job has one attempt and survives five kills."""
     for _ in range(5):
@@ -270,6 +271,7 @@ def test_an_ignored_signal_stays_ignored(bench):
 
 
 @needs_linux
+@pytest.mark.long
 def test_random_kills(bench):
     """S13.12: killed at random moments and started again, the run loses no job and does none twice.
 

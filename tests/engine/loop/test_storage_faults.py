@@ -295,6 +295,7 @@ async def test_a_lock_that_cannot_be_released_is_reported(make_queue, flaky, cap
 
 @in_process
 @pytest.mark.slow
+@pytest.mark.long_after_first
 async def test_an_outage_of_an_hour_neither_floods_the_log_nor_the_storage(
     make_queue, clock, caplog, flaky, handler
 ):

@@ -91,7 +91,7 @@ VERBS = {
 READS = {"get_task", "get_tasks", "counts", "hand_offs"}
 
 
-@pytest.fixture(params=["memory", "sqlite", "thirteen"])
+@pytest.fixture(params=["memory", "sqlite", pytest.param("thirteen", marks=pytest.mark.long)])
 def kind(request):
     """The name of a kind of storage."""
     return str(request.param)

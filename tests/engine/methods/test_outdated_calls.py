@@ -202,6 +202,7 @@ async def test_many_retries_by_id_share_a_search_and_still_warn(make_queue, stor
 @pytest.mark.slow
 @pytest.mark.parametrize("retry", [retry_group, replay])
 @pytest.mark.parametrize("calls_per_key", [2, 10_000])
+@pytest.mark.long_after_first
 async def test_the_work_of_a_retry_grows_linearly(make_queue, storage, retry, calls_per_key):
     queue, costs = make_queue(), []
     for count in 1000, 4000:

@@ -114,6 +114,7 @@ def test_the_law_holds_in_a_pool():
         "all safe",
     ],
 )
+@pytest.mark.long_after_first
 def test_a_sabotaged_library_is_found(monkeypatch, name, replacement, seed, kind):
     monkeypatch.setattr(f"durable_queue.{name}", replacement)
 

@@ -47,6 +47,7 @@ def test_retries_of_one_key_skip_outdated_calls_and_keep_trees_apart():
 
 
 @pytest.mark.parametrize("rule", ["outdated._outdated_of", "overlap._line_up"])
+@pytest.mark.long_after_first
 def test_those_stories_notice_a_queue_that_lacks_either_rule(rule):
     with patch(f"durable_queue._core.{rule}", return_value=()), pytest.raises(AssertionError):
         tell_stories(range(1, 9), draw=story_of_retries)

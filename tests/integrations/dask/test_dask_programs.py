@@ -6,6 +6,8 @@ import subprocess
 import sys
 from datetime import timedelta
 
+import pytest
+
 from durable_queue import ReasonKind, RetryPolicy
 from durable_queue._runners.dask.watch import AHEAD
 from durable_queue.dask import DaskRunner
@@ -154,6 +156,7 @@ async def test_a_replaced_runner_collects_its_calls_and_disconnects(make, client
 
 
 @needs_posix
+@pytest.mark.long
 async def test_a_scheduler_that_hangs_is_lost(make, cluster, tmp_path, block, monkeypatch):
     """S21.6."""
     async with await make(run_in=DaskRunner(cluster.address, lost_after=timedelta(seconds=1))) as queue:
@@ -169,6 +172,7 @@ async def test_a_scheduler_that_hangs_is_lost(make, cluster, tmp_path, block, mo
     assert "stayed unreachable" in task.last_failure.error
 
 
+@pytest.mark.long
 async def test_the_limit_of_a_lost_cluster_ends_with_its_runner(make, cluster, tmp_path):
     everyone = asyncio.Barrier(2 * AHEAD)
 

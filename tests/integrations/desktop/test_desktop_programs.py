@@ -157,6 +157,7 @@ def sigterm(program):
 
 
 @pytest.mark.parametrize("interrupt", [close_twice, log_out, sigterm])
+@pytest.mark.long_after_first
 def test_an_interrupted_task_is_put_back(start, tmp_path, interrupt):
     program = start("slow")
     program.shows(slow="running 50%")
@@ -182,6 +183,7 @@ def test_a_second_start_hands_over_and_shows_the_first_window(start, server, tmp
     assert stored(tmp_path) == [("running", 1), ("running", 1), ("pending", 0)]
 
 
+@pytest.mark.long_after_first
 def test_a_second_start_takes_over_from_a_first_that_is_finishing(start, server, tmp_path):
     first = start("slow")
     first.shows(slow="running")

@@ -116,6 +116,7 @@ def test_a_waiting_upload_survives_a_kill_and_a_close(start, server):
     assert server.texts == ["buy", "buy milk"]
 
 
+@pytest.mark.long
 def test_a_text_that_reached_only_the_file_is_uploaded(start, server, tmp_path):
     notes = start()
     notes.do("type", "old")
@@ -127,6 +128,7 @@ def test_a_text_that_reached_only_the_file_is_uploaded(start, server, tmp_path):
     assert server.texts[-1] == notes.text() == "crème\nbrûlée\n"
 
 
+@pytest.mark.long
 def test_a_hundred_edits_in_an_hour_offline_upload_two_versions(start, offline):
     notes = start()
     for _ in range(100):
@@ -140,6 +142,7 @@ def test_a_hundred_edits_in_an_hour_offline_upload_two_versions(start, offline):
     notes.says("Uploaded")
 
 
+@pytest.mark.long
 def test_a_wrong_address_does_not_hold_up_the_next_start(start, server):
     notes = start(url="misspelt")
     notes.do("type", "buy")
@@ -151,6 +154,7 @@ def test_a_wrong_address_does_not_hold_up_the_next_start(start, server):
     assert server.texts == ["buy"]
 
 
+@pytest.mark.long
 def test_after_a_refusal_the_current_text_is_uploaded(start, server):
     server.status = 403
     notes = start()
@@ -182,6 +186,7 @@ def test_the_label_drops_an_error_while_the_retry_runs(start, server):
     assert notes.do("look")["notice"] == "Running"
 
 
+@pytest.mark.long
 def test_an_upload_that_a_close_interrupts_is_repeated_before_the_newer_text(start, server, tmp_path):
     server.answers.clear()
     notes = start()

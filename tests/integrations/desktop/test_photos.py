@@ -62,6 +62,7 @@ def test_a_double_click_starts_one_job_and_start_after_cancel_does_the_rest(star
     assert photos.do("jobs") == ["cancelled", "completed"]
 
 
+@pytest.mark.long
 def test_another_folder_gets_its_own_job(start, tmp_path):
     photos = start()
     photos.click("Start")
@@ -79,6 +80,7 @@ def test_another_folder_gets_its_own_job(start, tmp_path):
     start().shows(status="2 of 3")
 
 
+@pytest.mark.long
 def test_a_job_behind_that_of_another_folder_says_so(start, tmp_path):
     for number in range(3):
         Image.new("RGB", (8, 8)).save(tmp_path / f"slow{number}.jpg")

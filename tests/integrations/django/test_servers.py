@@ -62,6 +62,7 @@ def test_workers_take_over_and_reload_although_the_master_has_used_the_queue(pro
         assert project.outcome(project.value("jobs.count_elsewhere.enqueue().id")).result[0] == 0
 
 
+@pytest.mark.long
 def test_a_task_that_outlasts_the_grace_runs_again_and_does_not_count_as_a_crash(project):
     project.configure("OPTIONS['stop_grace'] = 0.1")
     task_id = project.value("jobs.hang.enqueue().id")
@@ -75,6 +76,7 @@ def test_a_task_that_outlasts_the_grace_runs_again_and_does_not_count_as_a_crash
     assert project.queue.get_task(task_id).interruptions == 0
 
 
+@pytest.mark.long
 def test_an_edit_and_a_second_ctrl_c_do_not_wait_for_a_task(project):
     project.configure("OPTIONS['stop_grace'] = 600")
     project.shell("jobs.hang.enqueue()")
@@ -95,6 +97,7 @@ def test_an_edit_and_a_second_ctrl_c_do_not_wait_for_a_task(project):
 
 
 @pytest.mark.parametrize("database", ["postgres"])
+@pytest.mark.long
 def test_long_tasks_leave_the_pool_of_connections_to_the_requests(project):
     project.configure("DATABASES['default']['OPTIONS']['pool'] = True")
     project.shell("for _ in range(4): jobs.hang.enqueue()")
@@ -105,6 +108,7 @@ def test_long_tasks_leave_the_pool_of_connections_to_the_requests(project):
         assert server.request("/sign-up", name="ada", email="ada@example.com") == 201
 
 
+@pytest.mark.long
 def test_a_site_that_boots_while_postgres_is_down_runs_its_tasks_later(project):
     """S31.4."""
     # Otherwise the queue's own patience would cover the outage.

@@ -49,6 +49,7 @@ def test_a_right_site_passes_its_checks_and_migrate_makes_its_file(project):
         ),
     ],
 )
+@pytest.mark.long_after_first
 def test_the_checks_find_a_wrong_setting(project, settings, message):
     project.configure(settings)
 
@@ -168,6 +169,7 @@ def test_the_queue_follows_the_database_that_is_named_and_may_have_its_own_addre
 
 
 @pytest.mark.parametrize("database", ["postgres"])
+@pytest.mark.long
 def test_migrate_makes_the_schema_with_the_role_that_django_assumes(project, postgres):
     postgres.execute('CREATE ROLE "shop owner" SUPERUSER')
     project.configure("""

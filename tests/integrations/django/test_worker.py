@@ -74,6 +74,7 @@ async def links() -> list[str]:
 """
 
 
+@pytest.mark.long
 def test_the_script_prefix_holds_in_tasks_imports_and_receivers(project):
     """S31.3."""
     project.configure("FORCE_SCRIPT_NAME = '/shop'")
@@ -110,6 +111,7 @@ def test_a_stored_name_leads_only_to_a_django_task(project):
     assert project.log().count("Traceback") == project.log().count("No module named 'not_installed'") == 1
 
 
+@pytest.mark.long
 def test_a_process_of_the_pool_has_django(project):
     ids = project.value(
         "[enqueue(tasks.count_users_elsewhere.bind()), "

@@ -13,6 +13,7 @@ OPTIONS = {"mypy": ["--strict"], "pyright": ["--pythonpath", sys.executable]}
 
 
 @pytest.mark.parametrize("checker", OPTIONS)
+@pytest.mark.long_after_first
 def test_exactly_the_marked_lines_are_rejected(checker):
     lines = SAMPLE.read_text("utf-8").splitlines()
     checked = subprocess.run(

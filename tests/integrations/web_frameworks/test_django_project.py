@@ -102,6 +102,7 @@ def queue_files(project):
     return {file.name: file.read_bytes() for file in project.glob("queue.db*")}
 
 
+@pytest.mark.long
 def test_only_the_server_runs_the_real_queue_and_tests_do_not_touch_it(project):
     python(project, "manage.py", "migrate")
     assert queue_files(project) == {}

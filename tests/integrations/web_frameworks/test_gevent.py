@@ -45,6 +45,7 @@ def test_handlers_run_on_postgres_and_cannot_stop_the_heartbeats(patched, postgr
 
 
 @pytest.mark.parametrize("check", ["storage_alone", "context_alone"])
+@pytest.mark.long
 def test_threads_wake_the_loop_before_any_queue_is_used(check, tmp_path):
     """S13.15."""
     done = run(PROGRAM, "early", check, tmp_path / "q.db")
@@ -52,6 +53,7 @@ def test_threads_wake_the_loop_before_any_queue_is_used(check, tmp_path):
 
 
 @pytest.mark.parametrize("check", ["storage_alone", "connect_beside_heartbeats"])
+@pytest.mark.long
 def test_postgres_connects_before_any_queue_is_used(check, postgres, schema):
     """S13.15."""
     done = run(PROGRAM, "early", check, postgres.dsn, schema)

@@ -164,6 +164,7 @@ def test_a_stopped_queue_goes_on_in_another_event_loop(monkeypatch):
         assert_task(asyncio.run(work()), "completed")
 
 
+@pytest.mark.long
 def test_replacements_leave_no_process_thread_or_descriptor():
     """S21.9: not even while the queue runs."""
     me = psutil.Process()

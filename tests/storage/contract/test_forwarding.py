@@ -20,6 +20,7 @@ class TestAroundMemory(test_memory.TestMemoryQueueStorage):
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @without_kills
 @without_queries
 class TestAroundSqlite(test_sqlite.TestSqliteQueueStorage):

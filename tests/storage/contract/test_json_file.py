@@ -35,6 +35,7 @@ class TestAtomicJsonFileStorage(TestJsonFileStorage):
         return partial(AtomicJsonFileStorage, tmp_path / "queue.json")
 
 
+@pytest.mark.long
 class TestSharedJsonFileStorage(QueueStorageContract):
     durable = True
     claims_whole_store = True

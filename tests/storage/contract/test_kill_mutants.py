@@ -48,6 +48,7 @@ async def run(test, open_storage, open_in_process=None, **flags):
         (killed.SendsAPipeline, WHOLE_LIST, "Write each list in one transaction"),
     ],
 )
+@pytest.mark.long_after_first
 async def test_a_mutant_fails(tmp_path, mutant, test, words):
     with pytest.raises(AssertionError, match=words):
         await run(test, partial(mutant, tmp_path / "store"))

@@ -79,6 +79,7 @@ async def test_judgeable_is_exact():
 
 @pytest.mark.parametrize("order", ["as listed", "backwards", "at random"])
 @pytest.mark.slow
+@pytest.mark.long_after_first
 async def test_a_wide_join_costs_each_parent_the_same(order):
     """S4.9: the ten thousand dependencies of a join end one after the other, each for the price of one look."""
     parents = [f"p{number}" for number in range(10_000)]

@@ -9,7 +9,7 @@ import pytest
 import contract_tests
 from tests.storage.contract.mutants import AREA_OF, children, queries, read_ahead, writes
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 
 class Outcomes:

@@ -74,6 +74,7 @@ WRITER = """
         pytest.param(["", "in: read close crash", ""], id="in the middle of a write, and opened again"),
     ],
 )
+@pytest.mark.long_after_first
 def test_what_is_acknowledged_after_the_program_has_read_its_file_survives_a_kill(file, events, locks):
     """S2.1: to close any descriptor of a file drops SQLite's locks, and others then delete the log at will."""
     with start_python(WRITER, file, locks) as child:

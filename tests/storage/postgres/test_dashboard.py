@@ -19,6 +19,7 @@ def queue(open_postgres):
         yield queue
 
 
+@pytest.mark.long
 def test_both_show_and_change_a_queue_across_a_restart(postgres, schema, store, queue, web, mount, capfd):
     store(*nightly())
     clients = [web(postgres.dsn, "--schema", schema), mount(queue, allow_changes=True)]

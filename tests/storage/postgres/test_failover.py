@@ -80,6 +80,7 @@ async def lost_in_failover(replica):
 
 
 @pytest.mark.parametrize("target", ["read-write", "any"])
+@pytest.mark.long
 async def test_a_handler_goes_on_if_the_replica_has_every_write(primary, replica, program, target):
     consumer, producer = await program(held := Held(), target=target), await program(target=target)
     task_id = await running(consumer, held)
@@ -97,6 +98,7 @@ async def test_a_handler_goes_on_if_the_replica_has_every_write(primary, replica
     assert_task(await producer.wait(task_id, timeout=60), "completed", attempts=1, interruptions=0)
 
 
+@pytest.mark.long
 async def test_a_task_runs_again_if_the_replica_lacks_its_outcome(replica, program):
     queue = await program(held := Held())
     task_id = await running(queue, held)

@@ -52,6 +52,7 @@ async def test_tasks_without_the_row_of_their_keys_are_refused(postgres, schema,
 
 
 @pytest.mark.slow
+@pytest.mark.long
 async def test_no_step_and_no_effect_is_lost_after_logical_replication():
     """S28.11."""
     calls = []

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.slow
 
 
 @needs_posix
+@pytest.mark.long
 def test_a_killed_queue_leaves_no_process_and_no_overlap(tmp_path):
     """S21.3."""
     assert kill_at_random(tmp_path, kills=3, seed=1) >= 4

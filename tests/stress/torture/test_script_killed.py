@@ -27,6 +27,7 @@ def sweep(module, folder, *, every):
     assert "0" not in done.stdout.replace(",", "").split(), f"a run was never killed: {done.stdout}"
 
 
+@pytest.mark.long
 def test_a_script_that_is_killed_at_a_write_gives_the_plain_result(tmp_path):
     """S29.1, S29.7, S30.2, S30.3, S30.4: SIGKILL just before or after a commit; no completed call is repeated."""
     sweep("script_sweep", tmp_path, every=9)
