@@ -116,7 +116,7 @@ def main() -> None:
     storage = SqliteQueueStorage(DATABASE)
     downloads = Downloads(DurableQueue(storage, max_concurrent_tasks=AT_ONCE, standby=True))
     window = Window(downloads)
-    gc.freeze()  # full collections skip what exists by now; each would pause the window for about 25 ms
+    gc.freeze()  # full collections skip what exists by now; visiting it would pause the window
     app.setQuitOnLastWindowClosed(False)  # the queue needs the loop in order to close
     app.lastWindowClosed.connect(window.finish)
     with QEventLoop(app) as loop:
