@@ -26,7 +26,7 @@ TWINS = {
 """For a parameter, a costly value and a cheap one. If a test has both, its costly cases have the marker `medium`."""
 
 LONG_TWINS = dict.fromkeys(("storage", "store", "new_store"), ("postgres", "sqlite"))
-"""The same for the marker `long`. PostgreSQL has the contract, the model walk and its own tests at every change."""
+"""The same for the marker `long`. Every change still runs the contract and the model walk on PostgreSQL."""
 
 TIMEOUT = pytest.StashKey()
 
@@ -71,7 +71,11 @@ def pytest_collection_modifyitems(config, items):
     if config.option.without_integration:
         _deselect(config, items, lambda item: item.get_closest_marker("integration"))
     if config.option.without_quick_storages:
-        staying = {item.function for item in items if _has_storage(item) and not _is_quick(item)}
+        staying = {
+            item.function
+            for item in items
+            if _has_storage(item) and not _is_quick(item) and not item.get_closest_marker("long")
+        }
         _deselect(
             config, items, lambda item: _has_storage(item) and _is_quick(item) and item.function in staying
         )

@@ -25,7 +25,6 @@ class TestServer(Earlier):
     durable = claims_whole_store = True
 
 
-@pytest.mark.long
 class TestWrapperAroundSqlite(Earlier):
     store = "Wrapper-sqlite"
     durable = claims_whole_store = answers_expiry = True

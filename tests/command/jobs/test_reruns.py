@@ -34,7 +34,6 @@ FAILED_AND_KILLED = step("x", then="require('network')") + KILLED
     ],
     ids=lambda _: "",
 )
-@pytest.mark.long_after_first
 def test_the_table_of_runs(bench, first, second, plain, retry, again):
     """Each cell runs in a copy of the folder. A further call runs nothing and has the same status."""
     (bench.folder / "first").mkdir()
@@ -202,7 +201,6 @@ for number in range(100):
     [(KILLED, "--retry", step("d"), "b c d"), (FAILING, "--again", "", "a b c")],
     ids=["unfinished", "finished"],
 )
-@pytest.mark.long_after_first
 def test_a_kill_at_any_write_of_a_changed_file(bench, first, option, put_back, expected):
     """No job is lost or repeated, not even one that was being removed and is put back."""
     (bench.folder / "first").mkdir()

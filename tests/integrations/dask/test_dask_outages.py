@@ -1,7 +1,5 @@
 """A cluster that cannot run its calls, by each way to ask (S15.4, S15.7)."""
 
-import pytest
-
 from durable_queue.dask import DaskRunner
 from tests.command.operate.conftest import cli, folder, service  # noqa: F401 - fixtures
 from tests.command.operate.obstacles import Truth, assert_told
@@ -13,7 +11,6 @@ from tests.integrations.dask.jobs import Job, work
 pytestmark = cuts_connections
 
 
-@pytest.mark.long
 def test_an_outage_is_told_while_it_lasts(servers, service, cli, tmp_path):  # noqa: F811
     def outage():
         return getattr(service.consumer().outage, "description", "")

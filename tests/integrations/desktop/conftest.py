@@ -63,7 +63,7 @@ def display():
         xvfb.terminate()
 
 
-@pytest.fixture(params=["tk", pytest.param("qt", marks=pytest.mark.long)])
+@pytest.fixture(params=["tk", "qt"])
 def start(request, tmp_path, server, display):
     """Start the program with the names of some files to download."""
     with ExitStack() as programs:

@@ -87,7 +87,6 @@ def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project
     assert ("of type 'count_users' is lost" in done.stderr) is is_committed
 
 
-@pytest.mark.long_after_first
 def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(project, database):
     done = project.shell(
         """

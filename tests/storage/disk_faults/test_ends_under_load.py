@@ -52,7 +52,6 @@ async def finish(bench):
     ],
     ids=["killed-early", "killed", "terminated", "stops-early", "stops", "leaves-all-open"],
 )
-@pytest.mark.long_after_first
 async def test_a_program_that_ends_in_the_middle_of_its_work(bench, how, graphs, sent):
     """S2.1, S7.2: what it was told is stored is there, whole, and is run to its end; no start goes uncounted."""
     child = bench.start(how)

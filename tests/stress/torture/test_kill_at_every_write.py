@@ -49,7 +49,6 @@ def play(folder: Path, rounds: list[str]) -> subprocess.CompletedProcess[str]:
     [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7), (IN_ORDER, 5)],
     ids=["at work", "in recovery", "of changes", "in order"],
 )
-@pytest.mark.long_after_first
 def test_a_process_that_is_killed_at_a_write_loses_nothing(
     tmp_path: Path, rounds: list[str], deaths: int
 ) -> None:

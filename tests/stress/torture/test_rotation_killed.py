@@ -11,7 +11,6 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
-@pytest.mark.long
 def test_a_rotation_that_is_killed_ten_times_loses_nothing_and_leaves_no_trace(tmp_path):
     """S27.4, S27.7: SIGKILL just before or after a commit, in each of its stages."""
     done = subprocess.run(

@@ -51,7 +51,6 @@ async def run(folder, *, only_enqueue=False):
 @needs_posix
 @pytest.mark.parametrize("moment", ["before", "after"])
 @pytest.mark.parametrize("write", WRITES)
-@pytest.mark.long_after_first
 def test_only_a_step_between_its_return_and_its_record_is_repeated(tmp_path, write, moment):
     """S20.1."""
     asyncio.run(run(tmp_path, only_enqueue=True))
