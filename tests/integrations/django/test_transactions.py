@@ -18,7 +18,6 @@ def stored(project):
     return [record.payload["args"][0] for record in project.queue.get_tasks()]
 
 
-@pytest.mark.long_after_first
 def test_a_task_is_stored_with_its_transaction_and_keeps_its_id_and_time(project):
     """S31.1, S31.2."""
     project.shell("""
@@ -70,7 +69,6 @@ def test_tasks_with_in_order_line_up_as_they_were_enqueued(project):
     assert (second.behind, third.behind) == ({first.id}, {second.id})
 
 
-@pytest.mark.long_after_first
 def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project, database):
     done = project.shell(
         """

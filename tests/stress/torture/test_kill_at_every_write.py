@@ -68,3 +68,4 @@ def test_a_drawn_scenario_loses_nothing(tmp_path: Path) -> None:
 
     assert done.returncode == 0, done.stdout
     assert f"{len(DRAWN)} rounds, " in done.stdout
+    assert ", 0 processes killed" not in done.stdout
