@@ -34,3 +34,13 @@ def test_cache_by_has_the_entries_of_0_6_0(monkeypatch):
     found = importlib.import_module("pinned_values").stored_entries()
 
     assert {name: found.get(name) for name in expected} == expected
+
+
+@pytest.mark.medium
+def test_lists_have_the_roots_of_0_7_0(monkeypatch):
+    """S29.20: with another digest or other ranks, `run` would refuse an unfinished list or swap its results."""
+    monkeypatch.syspath_prepend(PINNED)
+
+    found = importlib.import_module("pinned_lists").stored_roots()
+
+    assert found == json.loads((PINNED / "lists.json").read_text())

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import durable_queue
 
 THIS_RELEASE = Path(durable_queue.__file__).parents[1]
@@ -16,8 +18,14 @@ COMMITS = {
     "0.4.0": "2c04459",
     "0.5.0": "75df17a1",
     "0.6.0": "ed9de5c6",
+    "0.7.0": "dd2b4bf5",
 }
-BOTH_WAYS = [("0.6.0", "this"), ("this", "0.6.0")]
+LAST_BOTH_WAYS = [("0.7.0", "this"), ("this", "0.7.0")]
+BOTH_WAYS = [
+    *LAST_BOTH_WAYS,
+    pytest.param("0.6.0", "this", marks=pytest.mark.long),
+    pytest.param("this", "0.6.0", marks=pytest.mark.long),
+]
 
 
 def run_program(program, release, store, keys, *commands, meanwhile=None):

@@ -1,4 +1,4 @@
-"""The processes of a Django site overlap in a deployment, so this release and 0.6.0 run each other's tasks."""
+"""The processes of a Django site overlap in a deployment, so the releases since 0.6.0 run each other's tasks."""
 
 import sys
 

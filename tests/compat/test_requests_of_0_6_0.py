@@ -1,4 +1,4 @@
-"""This release and 0.6.0 replace and reschedule each other's tasks, and answer each other's requests."""
+"""The releases since 0.6.0 replace and reschedule each other's tasks, and answer each other's requests."""
 
 import pytest
 
@@ -9,7 +9,13 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize(
-    ("caller", "consumer", "keys"), [("0.6.0", "this", []), ("this", "0.6.0", [new_key()])]
+    ("caller", "consumer", "keys"),
+    [
+        ("0.7.0", "this", []),
+        ("this", "0.7.0", [new_key()]),
+        pytest.param("0.6.0", "this", [], marks=pytest.mark.long),
+        pytest.param("this", "0.6.0", [new_key()], marks=pytest.mark.long),
+    ],
 )
 def test_the_consumer_changes_a_task_that_the_other_release_has_stored(
     source_of, new_store, caller, consumer, keys
