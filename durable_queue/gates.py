@@ -12,7 +12,8 @@ from functools import partial
 from threading import Lock
 from typing import Any
 
-from durable_queue.clock import Duration, QueueClock, TimerHandle, check_span
+from durable_queue._util.loops import is_in
+from durable_queue.clock import Duration, QueueClock, check_span
 
 __all__ = ["ManualGate", "PollingGate"]
 
@@ -20,6 +21,9 @@ logger = logging.getLogger("durable_queue")
 
 Probe = Callable[[], bool | Awaitable[bool]]
 """A function that returns whether a `PollingGate` is open."""
+
+FAKE_CLOCK_PATIENCE = 2.0
+"""The real seconds for which `drain` waits for a first probe under a fake clock, where the next poll may never come."""
 
 
 class ManualGate:
@@ -83,7 +87,8 @@ class ManualGate:
 class PollingGate(ManualGate):
     """A gate controlled by a probe, which is polled from the start of a queue until it stops.
 
-    The gate is closed until the first result. A probe that raises, or has not returned by the next poll, closes it.
+    The gate is closed until the first result. `DurableQueue.drain` waits for it if a ready task needs the gate.
+    A probe that raises, or has not returned by the next poll, closes the gate.
     The log warns once if the probe raises `NameError`, `AttributeError` or `TypeError`, which often mean a bug.
 
     Args:
@@ -100,6 +105,7 @@ class PollingGate(ManualGate):
         self._probe = probe
         self._every = check_span(every, "every")
         self._pollings = self._probes_under_way = 0
+        self._first_polls: set[asyncio.Future[None]] = set()
 
     def watch(self, clock: QueueClock, changed: Callable[[], object]) -> Callable[[], None]:
         """Call `changed` whenever the gate opens or closes, and poll the probe meanwhile."""
@@ -109,6 +115,8 @@ class PollingGate(ManualGate):
         self._pollings += 1
         end_watch = super().watch(clock, changed)
         polling = _Polling(clock, self._every, self._ask, unanswered=self.close)
+        self._first_polls.add(polling.first)
+        polling.first.add_done_callback(self._first_polls.discard)
 
         def end() -> None:
             self._pollings -= 1
@@ -144,8 +152,21 @@ def is_probing(gate: ManualGate) -> bool:
     return isinstance(gate, PollingGate) and gate._probes_under_way > 0  # noqa: SLF001 - of this module
 
 
+def first_poll_of(gate: ManualGate) -> asyncio.Future[None] | None:
+    """Return a future that is done when the first poll of a closed gate is over; None if there is no such poll."""
+    if not isinstance(gate, PollingGate) or gate.is_open:
+        return None
+    # A copy, because queues in other threads may share the gate.
+    polls = gate._first_polls.copy()  # noqa: SLF001 - of this module
+    return next((poll for poll in polls if is_in(poll.get_loop()) and not poll.done()), None)
+
+
 class _Polling:
-    """Polls immediately and then at a fixed interval, cancelling the previous poll if it is still running."""
+    """Polls immediately and then at a fixed interval, cancelling the previous poll if it is still running.
+
+    Attributes:
+        first: a future that is cancelled once the first poll is no longer worth waiting for.
+    """
 
     def __init__(
         self,
@@ -158,17 +179,23 @@ class _Polling:
         self._every = every
         self._ask = ask
         self._unanswered = unanswered
-        self._asking: asyncio.Future[None] | None = None
-        self._timer: TimerHandle
-        self._poll()
+        self._asking = asyncio.Task(ask())
+        self._timer = clock.call_later(every, self._poll)
+        loop = self._asking.get_loop()
+        self.first: asyncio.Future[None] = loop.create_future()
+        self._asking.add_done_callback(lambda _: self.first.cancel())
+        if clock.is_simulated:
+            limit = loop.call_later(FAKE_CLOCK_PATIENCE, self.first.cancel)
+            self.first.add_done_callback(lambda _: limit.cancel())
 
     def end(self) -> None:
         self._timer.cancel()
-        if self._asking is not None:
-            self._asking.cancel()
+        self._asking.cancel()
+        self.first.cancel()
 
     def _poll(self) -> None:
-        if self._asking is not None and not self._asking.done():
+        self.first.cancel()
+        if not self._asking.done():
             self._asking.cancel()
             self._unanswered()
         self._asking = asyncio.Task(self._ask())

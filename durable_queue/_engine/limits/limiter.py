@@ -18,10 +18,12 @@ from durable_queue._engine.limits.rates import Rate, RateKeys, keys_of, microsec
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import NO_LIMIT, TaskType
 from durable_queue.clock import QueueClock, TimerHandle
-from durable_queue.gates import ManualGate, is_probing
+from durable_queue.gates import ManualGate, first_poll_of, is_probing
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
+    from asyncio import Future
+
     from durable_queue.limits import RateLimit
 
 
@@ -294,6 +296,12 @@ class Limiter:
     def is_probing(self) -> bool:
         """Whether a gate waits for the answer of its probe."""
         return any(map(is_probing, self._gates.values()))
+
+    def first_polls(self) -> dict[str, Future[None]]:
+        """Return, for each type that needs a gate whose first probe has not answered, the end of that poll."""
+        polls = {name: poll for name, gate in self._gates.items() if (poll := first_poll_of(gate))}
+        types = list(self._registry.types.values()) if polls else []
+        return {one.name: polls[gate] for one in types for gate in one.gates if gate in polls}
 
     def is_gated(self, name: str) -> bool:
         """Whether a gate that a type requires is closed."""

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from datetime import timedelta
+from functools import partial
 from typing import Any, TypeVar
 
 from durable_queue._core.failures import has_contents, traceback_of
@@ -101,12 +102,38 @@ class Waits:
                     raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
+            if await self._wait_for_first_probes(timeout, began):
+                continue
             if not (
                 (retries or (horizon and self._parts.timers.has_postponed))
                 and await writer.exclusive(has_more)
             ):
                 break
         return await self.remains()
+
+    async def _wait_for_first_probes(self, timeout: timedelta | None, began: float) -> bool:
+        """Wait for the first probes of the gates that ready tasks need; return whether `drain` has to look again.
+
+        If the timeout ends first, a gate counts as closed. So a program that is offline gets no TimeoutError.
+        """
+        notifier, timers = self._notifier, self._parts.timers
+        seen = notifier.writes, timers.generation
+
+        def has_news() -> bool:
+            return seen != (notifier.writes, timers.generation) or self._status.state is not RunState.RUNNING
+
+        async def wait_for(poll: asyncio.Future[None]) -> bool:
+            poll.add_done_callback(lambda _: notifier.check_conditions())
+            return await notifier.holds_within(
+                lambda: poll.done() or has_news(), self.left_of(timeout, began)
+            )
+
+        while not has_news() and (polls := self._parts.limiter.first_polls()):
+            read = partial(self._storage.get_ready, self._clock.now(), 1, types=list(polls))
+            ready = await self._writer.exclusive(read)
+            if not (ready and await wait_for(polls[ready[0].type])):
+                break
+        return has_news()
 
     async def remains(self) -> DrainResult:
         """Return how many tasks wait for what."""

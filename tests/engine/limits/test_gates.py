@@ -211,7 +211,8 @@ async def test_a_polling_gate_is_closed_again_until_the_first_answer_after_a_res
     task_id = await queue.enqueue(Work())
     await queue.start()
 
-    assert (await queue.drain()).scheduled == 1
+    await settle()
+    assert not network.is_open
     answers[1].set()
     assert (await queue.wait(task_id)).status is TaskStatus.COMPLETED
 

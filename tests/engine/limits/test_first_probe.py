@@ -1,0 +1,170 @@
+"""`drain` and the first probe of a `PollingGate` (S14.8)."""
+
+import asyncio
+
+import pytest
+
+from durable_queue import DurableQueue, MemoryQueueStorage, PollingGate, QueueStateError, gates
+from durable_queue.clock import SystemQueueClock
+from durable_queue.testing import advance, run_until_idle, simulate
+from tests.engine.common import SECOND, memory_only, settle
+from tests.engine.handlers import succeed
+from tests.helpers.support import Other, Work
+
+
+class Probe:
+    """Answers each poll with what the test puts into `answers`."""
+
+    def __init__(self):
+        self.answers = asyncio.Queue()
+
+    async def __call__(self):
+        answer = await self.answers.get()
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+
+@pytest.fixture
+def probe():
+    return Probe()
+
+
+@pytest.fixture
+def start(make_queue, probe, monkeypatch):
+    """Returns a started queue in which `Work` needs the gate, and `Other` does not."""
+
+    async def start(patience=600, **options):
+        monkeypatch.setattr(gates, "FAKE_CLOCK_PATIENCE", patience)
+        queue = make_queue(other=succeed, gates={"server": PollingGate(probe, every=30)}, **options)
+        queue.register(Work, succeed, requires={"server"})
+        await queue.start()
+        return queue
+
+    return start
+
+
+async def begin_drain(queue, **options):
+    """Enqueue a task that needs the gate, and return a drain that is seen to wait."""
+    await queue.enqueue(Work())
+    draining = asyncio.ensure_future(queue.drain(**options))
+    await settle()
+    assert not draining.done()
+    return draining
+
+
+@pytest.mark.parametrize(("answer", "left"), [(True, 0), (False, 1), (OSError(), 1)])
+async def test_drain_waits_for_the_first_answer(start, probe, answer, left):
+    """S14.8."""
+    queue = await start()
+    draining = await begin_drain(queue)
+    probe.answers.put_nowait(answer)
+
+    assert (await draining).scheduled == left
+    assert (await queue.counts())["completed"] == 1 - left
+
+
+@memory_only
+async def test_drain_waits_on_the_real_clock_too(start, probe):
+    """S14.8: there the patience for a fake clock does not count."""
+    draining = await begin_drain(await start(patience=0, clock=SystemQueueClock()))
+    probe.answers.put_nowait(True)
+
+    assert (await draining).scheduled == 0
+
+
+@memory_only
+async def test_drain_waits_for_each_gate_that_a_ready_task_needs(start, probe):
+    """S14.8."""
+    queue, second = await start(), Probe()
+    queue.add_gate("printer", PollingGate(second))
+    queue.register(Other, succeed, requires={"printer"}, replace=True)
+    await queue.enqueue(Other())
+    draining = await begin_drain(queue)
+    probe.answers.put_nowait(False)
+    await settle()
+    assert not draining.done()
+    second.answers.put_nowait(True)
+
+    assert (await draining).scheduled == 1
+
+
+@memory_only
+@pytest.mark.parametrize(("timeout", "seconds"), [(None, 30), (5, 5), (30, 30)])
+async def test_without_an_answer_drain_returns_at_the_next_poll_or_at_its_timeout(
+    start, clock, timeout, seconds
+):
+    """S14.8: a program that is offline gets no TimeoutError."""
+    draining = await begin_drain(await start(), timeout=timeout)
+    clock.advance(seconds - 1)
+    await settle()
+    assert not draining.done()
+    clock.advance(1)
+
+    assert (await draining).scheduled == 1
+
+
+async def test_drain_does_not_wait_unless_a_ready_task_needs_the_gate(start):
+    """S14.8."""
+    queue = await start()
+    await queue.enqueue(Other())
+    await queue.enqueue(Work(), delay=SECOND)
+    await queue.hold(await queue.enqueue(Work(), delay=SECOND))
+    left = await queue.drain()
+
+    assert (left.scheduled, left.held) == (1, 1)
+
+
+@memory_only
+async def test_drain_does_not_wait_for_a_later_probe(start, probe, clock):
+    """S14.8."""
+    queue = await start()
+    probe.answers.put_nowait(False)
+    await queue.enqueue(Work())
+    await advance(queue, clock, 31)
+
+    assert (await queue.drain()).scheduled == 1
+
+
+@memory_only
+async def test_drain_returns_when_the_task_that_needs_the_gate_is_cancelled(start):
+    """S14.8."""
+    queue = await start()
+    draining = await begin_drain(queue)
+    [task] = await queue.get_tasks()
+    await queue.cancel(task.id)
+
+    assert (await draining).scheduled == 0
+
+
+@memory_only
+@pytest.mark.parametrize("end", [DurableQueue.pause, DurableQueue.stop])
+async def test_a_pause_or_a_stop_ends_the_wait(start, end):
+    """S14.8, S7.8."""
+    queue = await start()
+    draining = await begin_drain(queue)
+    await end(queue)
+
+    with pytest.raises(QueueStateError, match="while it was being drained"):
+        await draining
+
+
+@memory_only
+async def test_a_fake_clock_that_stands_still_does_not_make_the_wait_endless(start, clock):
+    """S14.8."""
+    queue = await start(patience=0.01)
+    await queue.enqueue(Work())
+
+    assert (await run_until_idle(queue)).scheduled == 1
+    await advance(queue, clock, SECOND)
+
+
+async def test_a_probe_without_an_answer_does_not_use_up_the_patience_of_a_simulation(probe, monkeypatch):
+    """S14.8."""
+    monkeypatch.setattr(gates, "FAKE_CLOCK_PATIENCE", 0.01)
+    with simulate():
+        async with DurableQueue(MemoryQueueStorage(), gates={"server": PollingGate(probe)}) as queue:
+            queue.register(Work, succeed, requires={"server"})
+            await queue.enqueue(Work())
+
+            assert (await queue.drain()).scheduled == 1
