@@ -126,8 +126,8 @@ class Housekeeping:
         """Put a batch of all that is due into the transaction, and return the tasks that this has ended."""
         timers = self._timers
         taken = self._taken = _Taken(is_replanning=self._is_replanning)
-        if timers.begin_housekeeping():
-            await self._poll(tx)
+        if timers.begin_housekeeping() and (inserted := await timers.poll()) is not None:
+            self.note_unseen_changes(inserted)
         if self._types_checked != (registrations := self._registry.registrations):
             self.review_later(await tx.storage.get_held_ids(TaskParkedError.__name__))
             self._types_checked = registrations
@@ -163,17 +163,6 @@ class Housekeeping:
             if taken.is_replanning:
                 self._begin_replanning()
             self._timers.ask_for_housekeeping()
-
-    async def _poll(self, tx: Transaction) -> None:
-        """Ask the storage what other processes have written."""
-        try:
-            inserted = await tx.storage.changes_elsewhere()
-        except BaseException:
-            self._timers.mark_poll_due()
-            raise
-        self._timers.arm_poll()
-        if inserted is not None:
-            self.note_unseen_changes(inserted)
 
     async def _replan(self, tx: Transaction) -> None:
         tasks, self._replan_after = await replan_batch(tx, self._replan_after, self._factories)

@@ -31,6 +31,11 @@ POLL_EVERY = timedelta(milliseconds=500)
 QUICK_POLLS, QUICK_POLL_EVERY = 30, timedelta(milliseconds=50)
 """The polls after a request: a caller often has several, and each would wait for a whole `POLL_EVERY`."""
 
+PAUSE_PER_POLL, LONGEST_PAUSE = 4, timedelta(seconds=5)
+"""On a slow storage, the pause is so many times as long as a poll, up to a limit.
+
+The poll and the two reads that follow it have to fit in. Otherwise the queue is never idle, and `drain` never returns.
+"""
 
 HOUSEKEEPING_BATCH = 100
 """How many expired, inserted or parked tasks one transaction handles."""
@@ -67,6 +72,8 @@ class Timers:
         self._wake = wake
         self._polls = Capability.SHARED in storage.capabilities
         self._quick_polls = 0
+        self._last_poll_seconds = 0.0
+        self._slow_pause: timedelta | None = None
         self._is_due_known = self._is_expiry_known = False
         self._nothing_ready_at: datetime | None = None
         self._nothing_expired_at: datetime | None = None
@@ -249,8 +256,25 @@ class Timers:
         """Arm the timer for the next poll, if the storage can tell of other processes."""
         if self._polls and self.poll_timer is None:
             self._quick_polls = max(0, self._quick_polls - 1)
-            delay = QUICK_POLL_EVERY if self._quick_polls else POLL_EVERY
+            delay = self._slow_pause or (QUICK_POLL_EVERY if self._quick_polls else POLL_EVERY)
             self.poll_timer = self._clock.call_later(delay, self._fire_poll)
+
+    async def poll(self) -> list[str] | None:
+        """Return what `QueueStorage.changes_elsewhere` returns, and arm the timer for the next poll."""
+        began = self._clock.monotonic()
+        try:
+            inserted = await self._storage.changes_elsewhere()
+        except BaseException:
+            self.mark_poll_due()
+            raise
+        # A fake clock that moves during a poll says nothing about the storage.
+        seconds = 0.0 if self._clock.is_simulated else self._clock.monotonic() - began
+        # The quicker of two polls counts, because a single one may have waited for a lock or a blocked event loop.
+        pause = timedelta(seconds=PAUSE_PER_POLL * min(seconds, self._last_poll_seconds))
+        self._slow_pause = min(pause, LONGEST_PAUSE) if pause > POLL_EVERY else None
+        self._last_poll_seconds = seconds
+        self.arm_poll()
+        return inserted
 
     def mark_poll_due(self) -> None:
         """Have the next transaction ask for commits of other processes, if the storage can tell of them."""
