@@ -318,6 +318,9 @@ class Attempt:
         uses_cache = task_type.cache and self._stand_in is None
         if uses_cache and (found := await self._ask_cache(task, task_type, instance, results)):
             return found
+        # The cache watches the files of a miss anyway.
+        may_edit = services.cache.is_used and not (self.cached and self.cached.miss)
+        files = await services.cache.files_to_keep(instance) if may_edit else None
         if self._start is not None and self._start.is_late:
             # A gate has closed since the claim, or the task has expired.
             return Requeued(has_started=False)
@@ -340,6 +343,8 @@ class Attempt:
         self._raise_if_given_up(value)
 
         self._phase = "returned"
+        if files:
+            services.cache.warn_of_edits(task, files)
         # An uncached call is repeated only if its result holds a path, so None needs no check.
         may_be_spoiled = may_be_spoiled and (task_type.cache or value is not None)
         if may_be_spoiled and await self._is_spoiled(task_type, value, subprocesses):

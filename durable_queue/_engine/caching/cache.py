@@ -21,9 +21,9 @@ from typing import NamedTuple, TypeVar, cast
 from durable_queue._caching import names
 from durable_queue._caching.compat import upgraded, with_files_by_role
 from durable_queue._caching.entries import Result, results_in, text_of
-from durable_queue._caching.files import names_another_file, paths_in, possible_file_names_in
+from durable_queue._caching.files import FileState, names_another_file, paths_in, possible_file_names_in
 from durable_queue._caching.states import Reason
-from durable_queue._caching.watch import Watch
+from durable_queue._caching.watch import Watch, states_of_files_among
 from durable_queue._engine.caching import folders, sentences
 from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
@@ -247,6 +247,23 @@ class Cache:
         self._drift.end_call(call, has_returned=False)
         for task_id in self._prefetched_ids_by_name.pop(call.name, ()):
             self._prefetched.pop(task_id, None)
+
+    # A task that is not cached
+
+    async def files_to_keep(self, arguments: object) -> dict[FileState, TaskType]:
+        """Return the files among some arguments that are still as a cached call has left them, with its function."""
+        if not (files := self._reports.returned_among(arguments)):
+            return files
+        now = await self._in_thread(partial(states_of_files_among, [file.path for file in files]), if_=True)
+        return {file: files[file] for file in now if file in files}
+
+    def warn_of_edits(self, task: StoredTask, files: dict[FileState, TaskType]) -> None:
+        """Warn if the function of a task has edited one of its `files_to_keep`. To delete or move one is no edit."""
+        # Not in a thread: a stop during that wait would repeat a function that has returned.
+        now = {file.path: file for file in states_of_files_among(file.path for file in files)}
+        for file, task_type in files.items():
+            if (after := now.get(file.path, file)) != file and after.size is not None:
+                task_type.notices.warn(sentences.returned_file_is_changed(task.type))
 
     # A call on a cluster
 

@@ -10,9 +10,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
+from itertools import islice
 
 from durable_queue._caching.entries import Notes, Result
-from durable_queue._caching.files import FileState, files_among, is_program
+from durable_queue._caching.files import FileState, files_among, is_program, paths_in
 from durable_queue._caching.states import Reason, State
 from durable_queue._engine.caching import sentences
 from durable_queue._engine.caching.calls import CachedCall
@@ -22,8 +23,11 @@ from durable_queue.serialization._untyped import annotation_for, first_non_json
 
 logger = logging.getLogger("durable_queue")
 
-_MOST_RETURNED_FILES = 10_000
-"""How many returned files are remembered. A queue may run for months."""
+_MOST_RETURNED_FILES = 20_000
+"""How many names of returned files are remembered, at up to two for a file. A queue may run for months."""
+
+_MOST_WATCHED_FILES = 100
+"""How many of those files are looked at for one uncached task."""
 
 
 class Reports:
@@ -153,9 +157,16 @@ class Reports:
                 return
             if is_written and name != call.name:
                 task_type.notices.warn(sentences.returned_file_is_changed(call.task.type))
-        self._returned[file.resolved] = file, call.task_type, call.name
-        if len(self._returned) > _MOST_RETURNED_FILES:
+        # Also under the path as it was returned, so that `returned_among` need not ask the disk.
+        self._returned[file.resolved] = self._returned[file.path] = file, call.task_type, call.name
+        while len(self._returned) > _MOST_RETURNED_FILES:
             del self._returned[next(iter(self._returned))]
+
+    def returned_among(self, arguments: object) -> dict[FileState, TaskType]:
+        """Return the files among some arguments that cached calls have returned, each with the function of its call."""
+        paths = paths_in(arguments) if self._returned else ()
+        found = islice(filter(None, map(self._returned.get, paths)), _MOST_WATCHED_FILES)
+        return {file: task_type for file, task_type, _ in found}
 
 
 def _may_be_input(file: FileState, call: CachedCall, result: Result) -> bool:

@@ -143,7 +143,7 @@ RETURNED_FILE_IS_MISSING = Notice(
 
 
 def returned_file_is_changed(writer: str) -> Notice:
-    """For a file that one call has returned, and that another cached call has then changed."""
+    """For a file that one call has returned, and that another call has then changed."""
     return Notice(
         "cache: shared file",
         f"a file that a call of {{}} has returned was then changed by another call of {writer!r}, so the first call "

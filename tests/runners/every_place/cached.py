@@ -104,7 +104,24 @@ def send_and_shout(calls: str) -> str:
     return shout.bind(calls, "sent").output
 
 
+@task(cache=True)
+def download(calls: str, target: Path) -> Path:
+    _note(calls)
+    target.write_text("audio")
+    return target
+
+
+@task
+def use_file(calls: str, file: Path, how: str) -> None:
+    if how == "edit":
+        file.write_text(file.read_text() + " with a tag")
+    elif how == "delete":
+        file.unlink()
+
+
 ALL = [
+    download,
+    use_file,
     send_and_shout,
     send,
     send_with_wrong_result,

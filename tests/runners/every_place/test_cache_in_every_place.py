@@ -299,3 +299,14 @@ def test_hits_are_not_sent_to_the_cluster(program):
             handed_off.append(len(events.take()))
 
     assert handed_off == [2, 0]
+
+
+@only_in("coroutine", "thread", "process")
+def test_an_uncached_task_that_edits_a_returned_file_is_named_once(program, tmp_path, caplog):
+    """S29.15."""
+    for _ in range(2):
+        file = program.bind(cached.download, tmp_path / "song").output
+        assert_task(program.run(cached.use_file, file, "edit"), "completed")
+
+    [warning] = [message for message in caplog.messages if "then changed" in message]
+    assert "a call of 'download' has returned was then changed by another call of 'use_file'" in warning
