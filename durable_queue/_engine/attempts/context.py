@@ -147,8 +147,9 @@ class TaskContext:
     def hand_off(self, reference: str | None = None, *, deadline: datetime | None = None) -> str:
         """Leave the task running after your function returns, until outside work reports the outcome.
 
-        The task takes no slot meanwhile. Report the outcome with `DurableQueue.complete_hand_off` or
-        `DurableQueue.fail_hand_off`.
+        Call this before you start that work, because a report that comes before this call is refused. If your function
+        then raises, the attempt fails as usual. A task that is handed off takes no slot. Report the outcome with
+        `DurableQueue.complete_hand_off` or `DurableQueue.fail_hand_off`.
 
         Args:
             reference: a string that the report must give, and that differs for each attempt. By default the queue makes
