@@ -73,8 +73,8 @@ class Window(tk.Tk):
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    with BlockingQueue("notes.db", tasks=[upload], stop_grace=2) as queue:
-        queue.purge(statuses={TaskStatus.COMPLETED, TaskStatus.FAILED}, older_than=7 * 86400)
+    with BlockingQueue("notes.db", tasks=[upload], stop_grace=2, retention=7 * 86400) as queue:
+        queue.purge(statuses={TaskStatus.FAILED}, older_than=7 * 86400)
         window = Window(queue)  # Tk aborts if the queue's thread collects the window, so keep a reference
         window.mainloop()
 
