@@ -25,7 +25,7 @@ from durable_queue._engine.registry.arguments import arguments_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.registry.wrappers import WrappedType
-from durable_queue._engine.simulation import Pacer, random_source
+from durable_queue._engine.simulation import Pacer, random_source, simulation_of
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
@@ -251,6 +251,8 @@ class Drafting:
         for option in "run_at", "expires_at":
             if is_past_only_by_default(self._drafter.clock, options.get(option)):
                 task_type.notices.warn(time_is_of_real_clock(option))
+                if option == "expires_at" and (simulation := simulation_of(self._drafter.clock)):
+                    simulation.warn_of_expiry(task_type.name, options[option])
 
     def _encode_wrapped(self, node: Node, task_type: WrappedType, record: Any) -> Sequence[str]:
         """Encode a call by the wrapper's parameters, or else by those of the function itself."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import AbstractAsyncContextManager
+from datetime import datetime
 from typing import Any, ParamSpec, Protocol, TypeVar
 
 from durable_queue.clock import FakeQueueClock, QueueClock, SystemQueueClock
@@ -34,6 +35,9 @@ class Pacer(Protocol):
 
     def drive_stop(self, stop: Coroutine[Any, Any, _T], /) -> Awaitable[_T]:
         """Do what `drive` does for a stop. A stop has to end in good order, so its errors are left to `raise_error`."""
+
+    def limit(self, call: Awaitable[_T], /) -> Awaitable[_T]:
+        """Raise if an operation waits too long for the clock, which it does not move."""
 
     def raise_error(self) -> None:
         """Raise the first error that the test has yet to get, if there is one."""
@@ -66,6 +70,9 @@ class Simulation(Protocol):
 
     def random_bytes(self, count: int, /) -> bytes:
         """Return bytes for new ids."""
+
+    def warn_of_expiry(self, task_type: str, expires_at: datetime, /) -> None:
+        """Warn of a new task that has expired only because the clock begins in 2030."""
 
     def stand_in_for(self, task_type: Any, /) -> Callable[..., Any] | None:
         """Return what is called in place of the handler of a `TaskType`, or None."""

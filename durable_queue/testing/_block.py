@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import os
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import UTC, datetime
 from random import Random
 from typing import TypeAlias
 
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.errors import original_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
-from durable_queue.clock import FakeQueueClock
+from durable_queue.clock import FAKE_START, FakeQueueClock
 from durable_queue.errors import TaskCancelledError, TaskTimeoutError
 from durable_queue.outcomes import Completed, Failed, Parked
 from durable_queue.queue import DurableQueue, engine_of
@@ -53,6 +55,7 @@ class Block:
         self.queues: list[DurableQueue] = []
         self.errors: list[BaseException] = []
         self.runaway = Runaway(max_jumps)
+        self._expired_types: set[str] = set()
 
     def random_bytes(self, count: int) -> bytes:
         """Return bytes for new ids."""
@@ -66,6 +69,24 @@ class Block:
         """Whether any queue but this one runs tasks."""
         others = (engine_of(one).status for one in self.queues if one is not queue)
         return any(one.is_started and one.loop is not None and not one.loop.is_closed() for one in others)
+
+    def warn_of_expiry(self, task_type: str, expires_at: datetime) -> None:
+        """Give a Python warning, once for each type. A test that passes does not show its log."""
+        # A round time near the clock's start is the test's own, such as ``clock.now() - timedelta(days=90)``.
+        is_real = expires_at.microsecond or expires_at - datetime.now(UTC) < FAKE_START - expires_at
+        if not is_real or task_type in self._expired_types:
+            return
+        self._expired_types.add(task_type)
+        try:
+            warnings.warn(
+                f"a task of {task_type!r} has expired on arrival, because the simulated clock begins in the year 2030. "
+                "If its expires_at comes from datetime.now, use simulate(start=datetime.now(UTC))",
+                RuntimeWarning,
+                stacklevel=1,
+            )
+        except RuntimeWarning as error:
+            # Warnings are errors here. The caller may be a task, whose failure the test would not see.
+            self.errors.append(error)
 
     def note_error(self, attempt: Attempt, raised: BaseException) -> bool:
         """Keep the error that has ended an attempt if the test is to get it, and return whether it is."""

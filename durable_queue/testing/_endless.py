@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -51,12 +51,14 @@ def out_of_jumps(max_jumps: int) -> Endless:
     )
 
 
-def out_of_patience(patience: float, working: Collection[str]) -> Endless:
-    """Return the reason for a wait in which nothing has happened, while the functions of some tasks were working."""
+def out_of_patience(patience: float, working: Collection[str], places: Sequence[str]) -> Endless:
+    """Return the reason for a wait in which nothing has happened, while some tasks were working at these places."""
+    where = f" in {' and in '.join(places[:MOST_EXPLAINED])}" if places else ""
     cause = (
-        "a function works, and the clock moves only while all of them sleep on it. If the function or its helper is "
-        "in time.sleep or asyncio.sleep, add the module with that call to sleeps_in. A stand-in can call clock.sleep "
-        "or clock.sleep_async. Otherwise raise the patience"
+        f"a function works{where}, and the clock moves only while all functions sleep on it. If it is in time.sleep or "
+        "asyncio.sleep, add the module with that call to sleeps_in. That misses a module which imports time or asyncio "
+        "inside a function; then use mock.patch('asyncio.sleep', clock.sleep_async), or the same for time.sleep. A "
+        "stand-in can call clock.sleep or clock.sleep_async. Otherwise raise the patience"
         if working
         else "the storage or the probe of a gate does not answer, or a function sleeps for no time in a loop"
     )

@@ -23,7 +23,7 @@ from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
-from durable_queue._engine.attempts.backend import current_backend
+from durable_queue._engine.attempts.backend import calling_backend, current_backend
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.notices import OUTLASTS_SIMULATED_TIMEOUT
 from durable_queue.capabilities import Capability
@@ -31,7 +31,10 @@ from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.health import RunState
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.testing._block import Block
+from durable_queue.testing._calls import within_patience
 from durable_queue.testing._endless import NO_TIMER, Endless, out_of_jumps, out_of_patience
+from durable_queue.testing._places import places_of
+from durable_queue.testing._programs import OUTRUNS_SUBPROCESS
 from durable_queue.testing._quiet import Quiet
 from durable_queue.testing._reminder import Reminder
 from durable_queue.testing._threads import WatchedThreads
@@ -120,6 +123,12 @@ class QueuePacer:
     def drive_stop(self, stop: Coroutine[Any, Any, T]) -> Awaitable[T]:
         return self._wait(stop, "stop", ())
 
+    def limit(self, call: Awaitable[T]) -> Awaitable[T]:
+        # The call of a task is ended by the wait of the test. An error in the task might be lost.
+        if self._block.patience is None or calling_backend() is not None:
+            return call
+        return within_patience(call, self._queue, self._block, self._block.patience)
+
     def raise_error(self) -> None:
         self._block.raise_error()
 
@@ -201,8 +210,12 @@ class QueuePacer:
             self._clock.advance(CLEANUP_GRACE)
         self._quiet.renew_patience()
         self._let_worker_write()
+        places = places_of(
+            filter(self._turns.is_at_work, asyncio.all_tasks()),
+            self._threads.calls.copy().keys() - self._turns.sleeping_threads,
+        )
         await self._give_up(
-            self._open_waits(), out_of_patience(patience, [one.id for one in self._quiet.working()])
+            self._open_waits(), out_of_patience(patience, [one.id for one in self._quiet.working()], places)
         )
 
     def _look_while_busy(self) -> None:
@@ -286,6 +299,9 @@ class QueuePacer:
         self._runaway.reset()
         self._is_held = self._takes_turns
         self._clock.advance(when - self._clock.now())
+        for attempt in self._engine.slots.running:
+            if attempt.has_timed_out and self._turns.has_subprocess(attempt.main_task):
+                self._engine.registry.types[attempt.task.type].notices.warn(OUTRUNS_SUBPROCESS)
         return True
 
     async def _give_up(self, waits: list[_Wait], endless: Endless) -> None:

@@ -14,13 +14,14 @@ from typing import Any
 
 from durable_queue._engine.simulation import ClockOfSimulation, open_simulations
 from durable_queue._util.checks import check_count, check_kind
-from durable_queue._util.loops import is_in
+from durable_queue._util.loops import is_in, running_loop
 from durable_queue._util.times import utc_time
-from durable_queue.clock import Duration, check_span
+from durable_queue.clock import Duration, as_timedelta, check_span
 from durable_queue.errors import QueueStateError, TaskAlreadyExistsError
 from durable_queue.testing import _sleeps
 from durable_queue.testing._block import Block, ErrorClasses, add_note
 from durable_queue.testing._pacer import QueuePacer
+from durable_queue.testing._programs import subprocesses_noted
 from durable_queue.testing._stand_ins import SimulationError, StandIns
 from durable_queue.testing._turns import current_strand
 
@@ -53,6 +54,15 @@ class SimulatedClock(ClockOfSimulation):
     async def sleep_async(self, seconds: Duration, result: Any = None) -> Any:
         """Do what `sleep` does, in a coroutine. Return `result`, as `asyncio.sleep` does."""
         return await _sleeps.sleep_async(self._checked(seconds), result)
+
+    def advance(self, delta: Duration) -> None:
+        """Skip time at once, as `FakeQueueClock.advance` does. In the thread of a task, do what `sleep` does."""
+        strand, delta = current_strand.get(), as_timedelta(delta, "delta")
+        if strand is None or strand.turns.clock is not self or running_loop() or delta < timedelta(0):
+            super().advance(delta)
+        else:
+            # The timers fire in the queue's event loop, so the thread would race with its own timeout.
+            self.sleep(delta)
 
     def on_move(self, callback: Callable[[datetime], object]) -> None:
         """Call a function with the time, now and whenever the clock has moved, so that another clock can follow it."""
@@ -88,7 +98,7 @@ def simulate(
     start: datetime | None = None,
     sleeps_in: Iterable[ModuleType] = (),
     stand_ins: Mapping[Any, Callable[..., Any]] | None = None,
-    raise_errors: ErrorClasses = AssertionError,
+    raise_errors: ErrorClasses = (AssertionError, NameError),
     max_jumps: int = 5000,
     patience: Duration | None = 20,
 ) -> Iterator[SimulatedClock]:
@@ -112,7 +122,8 @@ def simulate(
             A stand-in that does not fit its function always raises.
         max_jumps: how often the clock may jump in one wait other than `advance`. While no time passes, a task may
             fail that often, and a chain of tasks that each make the next may grow by that many tasks.
-        patience: for how long nothing may happen in a wait, in real time. Pass None to use a debugger.
+        patience: for how long nothing may happen in a wait, in real time. That includes the wait of a hand-off's
+            report for the task's function. Pass None to use a debugger.
 
     Yields:
         The clock.
@@ -137,6 +148,7 @@ def simulate(
         )
         undo.enter_context(replacements.in_direct_calls())
         undo.enter_context(_sleeps.sleeps_replaced_in(sleeps_in))
+        undo.enter_context(subprocesses_noted())
         open_simulations.append(block)
         undo.callback(open_simulations.remove, block)
         try:

@@ -68,7 +68,8 @@ class Dispatcher:
         ):
             self._calls.add(ended)
         try:
-            return await self._call(operation, check_open)
+            call, pacer = self._call(operation, check_open), self._parts.pacer
+            return await (call if pacer is None else pacer.limit(call))
         finally:
             self._calls.discard(ended)
             ended.set_result(None)

@@ -26,6 +26,11 @@ def check() -> None:
 
 
 @task
+def misspell() -> None:
+    print(custmer)  # noqa: F821 - the mistake
+
+
+@task
 async def check_in_group() -> None:
     async with asyncio.TaskGroup() as group:
         group.create_task(asyncio.to_thread(check))
@@ -39,7 +44,12 @@ def fail_the_test() -> None:
 
 @pytest.mark.parametrize(
     ("function", "error"),
-    [(check, AssertionError), (check_in_group, ExceptionGroup), (fail_the_test, pytest.fail.Exception)],
+    [
+        (check, AssertionError),
+        (misspell, NameError),
+        (check_in_group, ExceptionGroup),
+        (fail_the_test, pytest.fail.Exception),
+    ],
 )
 def test_a_wait_for_another_task_raises_it_once_and_the_task_fails_as_usual(function, error, store, seed):
     """S33.6."""
@@ -101,7 +111,7 @@ def test_an_error_of_the_test_itself_names_the_seed_and_the_error_of_the_task():
     ]
 
 
-@pytest.mark.parametrize("function", [check, fail_the_test])
+@pytest.mark.parametrize("function", [check, misspell, fail_the_test])
 def test_an_empty_tuple_turns_it_off(function):
     """S33.6."""
     with simulate(raise_errors=()), make_queue(function) as queue, pytest.raises(TaskFailedError):

@@ -10,7 +10,15 @@ from unittest import mock
 
 import pytest
 
-from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, TaskContext, run, task
+from durable_queue import (
+    DurableQueue,
+    FakeQueueClock,
+    MemoryQueueStorage,
+    QueueStateError,
+    TaskContext,
+    run,
+    task,
+)
 from durable_queue.testing import advance, crash, run_until_idle, simulate
 from tests.helpers.waiting import until
 from tests.storage.sqlite.support import run_python
@@ -81,6 +89,39 @@ def test_a_timeout_cancels_a_coroutine_and_does_not_wake_a_thread(function, stat
         queue.register(function, timeout=60, replace=True)
 
         assert (queue.wait(queue.enqueue(function.bind(HOUR))).status, clock.monotonic()) == (status, seconds)
+
+
+def test_advance_in_the_thread_of_a_task_is_a_sleep(seed):
+    """S33.4."""
+
+    @task(timeout=60)
+    def slow() -> None:
+        clock.advance(61)
+        TaskContext.current().raise_if_cancelled()
+
+    with simulate(seed=seed) as clock, make_queue(slow) as queue:
+        task_id = queue.enqueue(slow.bind())
+        run_until_idle(queue)
+        assert clock.monotonic() == 0
+
+        assert queue.wait(task_id).last_failure.error_type == "TaskTimeoutError"
+        assert clock.monotonic() == 61
+
+
+def test_advance_skips_time_at_once_in_a_coroutine_and_on_another_clock(seed):
+    """S33.4."""
+    other = FakeQueueClock()
+
+    @task
+    async def skip() -> None:
+        clock.advance(61)
+        await asyncio.to_thread(other.advance, 5)
+
+    with simulate(seed=seed) as clock, make_queue(skip) as queue:
+        queue.enqueue(skip.bind())
+        run_until_idle(queue)
+
+        assert (clock.monotonic(), other.monotonic()) == (61, 5)
 
 
 def test_the_timeout_of_a_task_wins_a_tie(seed):

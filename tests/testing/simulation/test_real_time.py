@@ -1,0 +1,178 @@
+"""What a test is told when its program keeps to real time (S33.3, S33.4, S12.7)."""
+
+import asyncio
+import subprocess
+import sys
+import threading
+import warnings
+from datetime import UTC, datetime, timedelta
+from unittest import mock
+
+import pytest
+from freezegun import freeze_time
+
+from durable_queue import FakeQueueClock, QueueStateError, TaskContext, task
+from durable_queue.testing import FAKE_START, simulate
+from tests.testing.simulation import shop
+from tests.testing.simulation.shop import HOUR, add, doze, make_queue, nap
+
+TODAY = datetime(2027, 1, 1, tzinfo=UTC)
+READS_ITS_INPUT = [sys.executable, "-S", "-c", "import sys; sys.stdin.read()"]
+
+
+async def hanging_server():
+    await asyncio.sleep(HOUR)
+
+
+@task
+async def call_server() -> None:
+    await hanging_server()
+
+
+@task
+async def call_servers() -> None:
+    await asyncio.gather(hanging_server(), hanging_server())
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("function", [call_server, call_servers])
+def test_the_patience_names_the_coroutine_that_sleeps_in_real_time(function, seed):
+    """S33.3."""
+    name = "call_servers" if function is call_servers and sys.version_info < (3, 12) else "hanging_server"
+    with simulate(seed=seed, patience=0.1), make_queue(function, stop_grace=0) as queue:
+        task_id = queue.enqueue(function.bind())
+        with pytest.raises(QueueStateError, match=rf" in {name} \(module {__name__}, line \d+\)"):
+            queue.wait(task_id)
+
+
+@pytest.mark.medium
+def test_the_patience_names_the_thread_that_works_and_no_function_that_sleeps_on_the_clock(seed):
+    """S33.3."""
+    released = threading.Event()
+
+    def hanging_disk():
+        released.wait()
+
+    @task
+    def save() -> None:
+        hanging_disk()
+
+    with (
+        simulate(seed=seed, patience=0.4, sleeps_in=[shop]),
+        make_queue(save, max_concurrent_tasks=3) as queue,
+    ):
+        queue.enqueue_all([nap.bind(HOUR), doze.bind(HOUR)])
+        try:
+            with pytest.raises(QueueStateError, match=r"works in \S+\.hanging_disk \([^)]+\), and the clock"):
+                queue.wait(queue.enqueue(save.bind(), delay=1))
+        finally:
+            released.set()
+
+
+@pytest.mark.medium
+def test_the_patience_names_a_late_import_and_its_advice_works():
+    """S33.3."""
+
+    @task
+    async def pause() -> None:
+        import asyncio  # noqa: PLC0415 - as tenacity does
+
+        await asyncio.sleep(HOUR)
+
+    here = [sys.modules[__name__]]
+    with simulate(sleeps_in=here, patience=0.1), make_queue(pause, stop_grace=0) as queue:
+        task_id = queue.enqueue(pause.bind())
+        with pytest.raises(QueueStateError, match="imports time or asyncio inside a function"):
+            queue.wait(task_id)
+
+    with simulate() as clock, mock.patch("asyncio.sleep", clock.sleep_async), make_queue(pause) as queue:
+        assert (queue.result(queue.enqueue(pause.bind())), clock.monotonic()) == (None, HOUR)
+
+
+@task(timeout=30, retries=1)
+def poll_program() -> None:
+    with subprocess.Popen(READS_ITS_INPUT, stdin=subprocess.PIPE) as program:
+        while program.poll() is None:
+            TaskContext.current().raise_if_cancelled()
+            shop.nap(7)
+
+
+@task(timeout=30)
+async def poll_program_of_asyncio() -> None:
+    program = await asyncio.create_subprocess_exec(*READS_ITS_INPUT, stdin=subprocess.PIPE)
+    try:
+        await shop.doze(HOUR)
+    finally:
+        await program.communicate(b"end")
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("function", [poll_program, poll_program_of_asyncio])
+def test_a_timeout_that_outruns_a_subprocess_gets_one_warning(function, seed, caplog):
+    """S33.4."""
+    original = subprocess.Popen.__init__
+    with simulate(seed=seed, sleeps_in=[shop]), make_queue(function) as queue:
+        assert queue.wait(queue.enqueue(function.bind())).status == "failed"
+
+    assert sum("timeout in simulated time" in one for one in caplog.messages) == 1
+    assert subprocess.Popen.__init__ is original
+
+
+@pytest.mark.medium
+def test_a_subprocess_that_has_ended_or_is_the_tests_own_gets_no_warning(caplog):
+    """S33.4."""
+
+    @task(timeout=30)
+    def convert() -> None:
+        with subprocess.Popen(READS_ITS_INPUT, stdin=subprocess.PIPE) as program:
+            program.communicate()
+            shop.nap(HOUR)
+        TaskContext.current().raise_if_cancelled()
+
+    with (
+        simulate(sleeps_in=[shop]),
+        subprocess.Popen(READS_ITS_INPUT, stdin=subprocess.PIPE),
+        make_queue(convert) as queue,
+    ):
+        assert queue.wait(queue.enqueue(convert.bind())).status == "failed"
+
+    assert "simulated time" not in caplog.text
+
+
+@freeze_time(TODAY, real_asyncio=True)
+@pytest.mark.medium
+@pytest.mark.parametrize(
+    ("start", "options", "count"),
+    [
+        (None, {"expires_at": TODAY + timedelta(days=114)}, 1),
+        (None, {"expires_at": TODAY + timedelta(days=900, microseconds=7)}, 1),
+        (None, {"expires_at": FAKE_START - timedelta(days=90)}, 0),
+        (None, {"expires_at": TODAY - timedelta(days=1)}, 0),
+        (None, {"run_at": TODAY + timedelta(days=1)}, 0),
+        (TODAY, {"expires_at": TODAY + timedelta(days=1)}, 0),
+    ],
+)
+def test_an_expiry_from_the_real_clock_gets_one_python_warning(start, options, count):
+    """S12.7."""
+    with warnings.catch_warnings(record=True) as caught, simulate(start=start), make_queue() as queue:
+        warnings.simplefilter("always", RuntimeWarning)
+        queue.enqueue_all([add.bind(1), add.bind(2)], **options)
+
+    assert ["simulate(start=datetime.now(UTC))" in str(one.message) for one in caught] == [True] * count
+
+
+@freeze_time(TODAY, real_asyncio=True)
+@pytest.mark.medium
+def test_as_an_error_that_warning_reaches_the_test_from_a_task_and_spares_a_plain_fake_clock():
+    """S12.7."""
+    tomorrow = TODAY + timedelta(days=1)
+
+    @task
+    def remind() -> None:
+        TaskContext.current().spawn(add.bind(1), expires_at=tomorrow)
+
+    with simulate(), make_queue(remind) as queue, pytest.raises(RuntimeWarning, match="expired on arrival"):
+        queue.wait(queue.enqueue(remind.bind()))
+
+    with make_queue(clock=FakeQueueClock()) as queue:
+        queue.enqueue(add.bind(1), expires_at=tomorrow)
