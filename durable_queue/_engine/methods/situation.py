@@ -13,6 +13,7 @@ import attrs
 from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.labels import with_short
+from durable_queue._core.outdated import Inquiry
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
@@ -64,9 +65,8 @@ async def explain_here(
         situation = attrs.evolve(
             situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
         )
-    return await target.writer.read(
-        rule(Transaction(target.parts.storage, situation.now), subject, situation)
-    )
+    tx = Inquiry(target.parts.storage, situation.now, target.later_tasks)
+    return await target.writer.read(rule(tx, subject, situation))
 
 
 def _situation(parts: Parts) -> Situation:
