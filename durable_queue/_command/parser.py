@@ -250,7 +250,12 @@ class Parser:
             type=_duration,
             help="how long a ready task may wait, such as 10m",
         )
-        add("--max-failed", metavar="N", type=_number(0), help="how many failed tasks are acceptable")
+        add(
+            "--max-failed",
+            metavar="N",
+            type=_number(0),
+            help="how many failed tasks are acceptable; outdated ones do not count",
+        )
         add("--deep", action="store_true", help="read the whole queue and look for damage")
 
         add = self._on_file("export", "print all tasks as JSON lines or CSV", payload=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import AsyncIterable, Collection
 
 import attrs
 
@@ -60,6 +60,16 @@ async def needs_of(
 async def outdated_among(queue: DurableQueue, tasks: Collection[StoredTask]) -> dict[str, str]:
     """Return, by the id of each outdated one of some tasks, the id of the newer call."""
     return await OutdatedSearch(reading_transaction(queue)).among(tasks)
+
+
+async def count_outdated(queue: DurableQueue, pages: AsyncIterable[Collection[StoredTask]]) -> int:
+    """Count the tasks that are outdated, or have ended because of an outdated one. The oldest should come first."""
+    reader, search, count = MeteredReader(queue), OutdatedSearch(reading_transaction(queue)), 0
+    async for tasks in pages:
+        causes = await reader.get_many({id_ for task in tasks if (id_ := cause_id(task))})
+        outdated = await search.among([*tasks, *causes.values()])
+        count += sum(task.id in outdated or cause_id(task) in outdated for task in tasks)
+    return count
 
 
 async def _unneeded_by_row(reader: MeteredReader, tasks: list[StoredTask], budget: float) -> set[str]:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from argparse import Namespace
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from durable_queue import DurableQueueError, TaskStatus
+from durable_queue import DurableQueueError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import Output, describe_counts, describe_size, warn
 from durable_queue._command.operate.store import Store
 from durable_queue._operator.display import describe_count, describe_duration, describe_stopped
+from durable_queue._operator.needs import count_outdated
 from durable_queue._operator.reading import survey_of
 from durable_queue._util.storage_faults import describe_failed_write
 
@@ -32,8 +33,8 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
     problems = []
     if age is not None and options.max_age is not None and age > options.max_age:
         problems.append(f"oldest ready {store.noun} waits {describe_duration(age)}")
-    if options.max_failed is not None and counts[TaskStatus.FAILED] > options.max_failed:
-        problems.append(describe_count(counts[TaskStatus.FAILED], f"failed {store.noun}"))
+    if options.max_failed is not None:
+        problems += await _excess_failures(store, counts[TaskStatus.FAILED], options.max_failed)
     if options.deep:
         async for _ in store.walk():
             pass
@@ -65,6 +66,19 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
         "warning": survey.warning,
     }
     return report_check(store, out, problems=problems, notes=[*notes, *unchecked], figures=figures)
+
+
+async def _excess_failures(store: Store, failed: int, most: int) -> list[str]:
+    """Return the problem if too many failed tasks are not outdated. No retry could clear an alarm about the others."""
+
+    async def pages() -> AsyncIterator[list[StoredTask]]:
+        page: list[StoredTask] = []
+        while page := await store.page([TaskStatus.FAILED], after=page[-1] if page else None):
+            yield page
+
+    if failed > most:
+        failed -= await count_outdated(store.queue, pages())
+    return [describe_count(failed, f"failed {store.noun}")] if failed > most else []
 
 
 def report_check(

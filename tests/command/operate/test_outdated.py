@@ -39,3 +39,24 @@ def test_the_command_warns_also_if_another_process_makes_the_retry(cli, service)
 
     assert (said.status, "old is outdated" in said.err) == (0, True)
     assert service.wait("id-old").status.value == "completed"
+
+
+def test_check_counts_only_the_failure_that_a_retry_would_reopen(cli):
+    """S6.16."""
+    assert cli("check q.db --max-failed 1").status == 0
+    assert cli("check q.db --max-failed 0").out.startswith("NOT WELL q.db: 1 failed task;")
+
+    cli("retry q.db --failed")
+
+    said = cli("check q.db --max-failed 0")
+    assert (said.status, "1 failed" in said.out) == (0, True)
+
+
+def test_check_leaves_out_a_task_that_has_failed_because_of_an_outdated_one(cli):
+    """S6.16."""
+    store(
+        task("after old", "failed", needs=["old"], cause="old"),
+        task("after new", "failed", needs=["new"], cause="new"),
+    )
+
+    assert cli("check q.db --max-failed 1").out.startswith("NOT WELL q.db: 2 failed tasks;")
