@@ -8,6 +8,7 @@ So an operation is one function that runs to its end in the thread, and its call
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import queue
 import sys
@@ -34,6 +35,8 @@ _made: WeakSet[Connection] = WeakSet()
 _opened: WeakSet[Connection] = WeakSet()
 _inherited: list[Connection] = []
 _inherited_paths: set[str] = set()
+_threads: WeakSet[threading.Thread] = WeakSet()
+_logger = logging.getLogger("durable_queue")
 
 FAST_COMMIT: Final = 0.002
 """The seconds of a commit beyond which the switch to the thread and back, about 0.1 ms, is not worth saving."""
@@ -52,8 +55,8 @@ BUSY_SHARE: Final = 0.5
 def run_in_thread(connection: aiosqlite.Connection, function: Callable[[Any], _Result]) -> Awaitable[_Result]:
     """Call a function in aiosqlite's thread, with the connection object that the thread owns.
 
-    aiosqlite has no public call for this. Only this and `_renew_thread` use its private names, which are the reason for
-    its upper bound in ``pyproject.toml``.
+    aiosqlite has no public call for this. Only this module uses its private names, which are the reason for its upper
+    bound in ``pyproject.toml``.
     """
     inside: Any = connection
     result: Awaitable[_Result] = inside._execute(function, inside._conn)  # noqa: SLF001
@@ -313,6 +316,7 @@ def _connection_in_daemon_thread(session: Session) -> aiosqlite.Connection:
     maker.join()
     if "gevent.monkey" in sys.modules:
         _renew_thread(made[0])
+    _threads.add(made[0]._thread)  # noqa: SLF001
     return made[0]
 
 
@@ -328,6 +332,11 @@ def _renew_thread(connection: Any) -> None:
     # The name marks it as one of the queue's greenlets, which a forked child does not resume.
     thread = threading.Thread(target=serve, args=[calls], name="durable_queue sqlite", daemon=True)
     connection._thread = thread  # noqa: SLF001
+
+
+def _is_wanted(record: logging.LogRecord) -> bool:
+    """Whether a line of aiosqlite is logged. For the library's own connections, the library's logger decides."""
+    return threading.current_thread() not in _threads or _logger.isEnabledFor(record.levelno)
 
 
 def _after_fork_in_child() -> None:
@@ -401,6 +410,8 @@ class Yielding:
             # Another program may have locked the file: check less often the longer the wait.
             self._arm(max(YIELD_INTERVAL, waited / 20))
 
+
+logging.getLogger("aiosqlite").addFilter(_is_wanted)
 
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork_in_child)

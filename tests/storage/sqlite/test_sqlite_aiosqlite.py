@@ -2,12 +2,14 @@
 
 import asyncio
 import inspect
+import logging
 import sqlite3
 from threading import Event, current_thread
 
 import aiosqlite
 import pytest
 
+from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._connection import _renew_thread, run_in_thread
 
 CHANGED = f"aiosqlite {aiosqlite.__version__} has changed; adapt durable_queue_sqlite/_connection.py: "
@@ -57,3 +59,25 @@ async def test_a_connection_runs_in_a_renewed_thread():
 
 async def test_the_thread_of_a_storage_is_a_daemon(storage):
     assert storage._connection._session.thread.daemon, CHANGED + "Connection() no longer creates the thread"
+
+
+@pytest.mark.parametrize("level", [logging.INFO, logging.DEBUG, logging.NOTSET])
+async def test_the_level_of_the_library_decides_about_the_lines_of_its_connections(path, caplog, level):
+    caplog.set_level(level, "durable_queue")
+    caplog.set_level(logging.DEBUG)
+
+    async with SqliteQueueStorage(path) as storage:
+        await storage.get_all()
+
+    assert any(record.name == "aiosqlite" for record in caplog.records) == (level != logging.INFO)
+    assert logging.getLogger("aiosqlite").level == logging.NOTSET
+
+
+async def test_a_connection_of_the_application_keeps_its_lines(storage, caplog):
+    caplog.set_level(logging.WARNING, "durable_queue")
+    caplog.set_level(logging.DEBUG)
+
+    async with aiosqlite.connect(":memory:") as connection:
+        await connection.execute("SELECT 'mine'")
+
+    assert "mine" in caplog.text
