@@ -1,4 +1,4 @@
-"""What a killed process leaves behind (C9.7, C10.1, C11.5)."""
+"""What a killed process leaves behind (C9.7, C10.1, C11.5, C15.2, C20.2)."""
 
 from __future__ import annotations
 
@@ -9,22 +9,39 @@ import time
 from contextlib import suppress
 from functools import partial
 from itertools import cycle
+from typing import NamedTuple
 
 import pytest
 
+from contract_tests import _compat
 from contract_tests._base import (
     PATIENCE,
+    T0,
     ContractBase,
     OpenStorage,
     capabilities_of,
+    fill,
+    in_status,
     make_task,
     needs,
     noting,
 )
+from contract_tests._capabilities.cache import needs_cache
 from contract_tests._queues.processes import die, is_killed_in
 from contract_tests._report import not_checked
-from durable_queue import DurableQueue, QueueInUseError, QueueStorage, Save, StoredTask, Update, task
-from durable_queue.storage import Capability
+from durable_queue import (
+    DurableQueue,
+    QueueInUseError,
+    QueueStorage,
+    Save,
+    StoredTask,
+    TaskStatus,
+    Update,
+    task,
+)
+from durable_queue.changes import Change
+from durable_queue.serialization import JsonText
+from durable_queue.storage import CacheEntry, Capability, SaveEntry, StoredStep
 
 _LIST_LENGTH = 2_000
 
@@ -33,6 +50,9 @@ _SMALL, _LARGE = "ab", "cd"
 
 _LARGE_BYTES = 14_000_000
 """More than a socket buffers. The system would deliver a smaller list whole, even after the kill."""
+
+_ENTRIES_BYTES = 1_000_000
+"""The size of all cache entries in a list. Writing them takes long enough for a kill to come meanwhile."""
 
 
 def _needs_process(open_in_process: OpenStorage | None) -> OpenStorage:
@@ -80,14 +100,18 @@ def _records(version: str, length: int, size: int) -> list[StoredTask]:
     return [make_task(f"t{n}", group=version, payload={"text": version * size}) for n in range(length)]
 
 
+def _die_after(seconds: float) -> None:
+    timer = threading.Timer(seconds, die)
+    timer.daemon = True  # otherwise an error would end as a kill
+    timer.start()
+
+
 async def _die_while_writing(
     open_storage: OpenStorage, versions: str, length: int, size: int, delay: float
 ) -> None:
     lists = [[Update(record) for record in _records(version, length, size)] for version in versions]
     async with open_storage() as storage:
-        timer = threading.Timer(delay, die)
-        timer.daemon = True  # otherwise an error would end as a kill
-        timer.start()
+        _die_after(delay)
         for changes in cycle(lists):
             await storage.apply(changes)
             if versions == _LARGE:
@@ -106,6 +130,47 @@ async def _count_versions(storage: QueueStorage) -> list[int]:
     groups = {version: await storage.get_by_group(version) for version in _SMALL + _LARGE}
     counts = (sum(record.group == version for record in groups[version]) for version in groups)
     return [count for count in counts if count]
+
+
+class _Outcomes(NamedTuple):
+    """A list that completes some tasks. It stores an entry for each of them, and deletes the step of the first."""
+
+    ids: list[str]
+    entry_bytes: int
+    has_steps: bool
+
+    async def prepare(self, storage: QueueStorage) -> None:
+        await fill(storage, *(in_status(TaskStatus.RUNNING, id_) for id_ in self.ids))
+        if self.has_steps:
+            await storage.save_steps([StoredStep(self.ids[0], T0, "mail", JsonText("1"))])
+
+    def changes(self) -> list[Change]:
+        text = f'"{"x" * self.entry_bytes}"'
+        entries = [SaveEntry(CacheEntry(id_, text, T0)) for id_ in self.ids if self.entry_bytes]
+        return [*(Update(in_status(TaskStatus.COMPLETED, id_)) for id_ in self.ids), *entries]
+
+    async def stored_parts(self, storage: QueueStorage) -> dict[str, bool]:
+        first = await storage.get(self.ids[0])
+        assert first is not None, "a stored task is gone"
+        parts = {"the outcome": first.status is TaskStatus.COMPLETED}
+        if self.entry_bytes:
+            parts["its cache entry"] = bool(await storage.get_entries([first.id]))
+        if self.has_steps:
+            parts["the deletion of its step"] = await storage.get_step(first, "mail") is None
+        return parts
+
+    async def shows(self, storage: QueueStorage) -> bool:
+        with suppress(Exception):  # a store may refuse a read during the write
+            return any((await self.stored_parts(storage)).values())
+        return False
+
+
+async def _die_while_completing(open_storage: OpenStorage, outcomes: _Outcomes, delay: float) -> None:
+    changes = outcomes.changes()
+    async with open_storage() as storage:
+        _die_after(delay)
+        await storage.apply(changes)
+        die()
 
 
 class KillsArea(ContractBase):
@@ -196,3 +261,54 @@ class KillsArea(ContractBase):
                     assert await _count_versions(storage) == [length], "all records have to be of one list"
                 # The killed process must not block writes for good.
                 await storage.delete("nobody")
+
+    @pytest.mark.asyncio
+    async def test_a_kill_parts_no_outcome_from_its_entry_or_its_steps(
+        self, open_storage: OpenStorage, open_in_process: OpenStorage | None
+    ) -> None:
+        """C15.2, C20.2: one transaction completes a task, stores its cache entry and deletes its steps."""
+        length = min(_LIST_LENGTH // 2, self.max_changes) // 2
+        async with open_storage() as storage:
+            needs(storage, Capability.ATOMIC)
+            has = capabilities_of(storage)
+            has_steps = Capability.STEPS in has and not await _compat.only_forwards_steps(
+                storage, make_task()
+            )
+            if not has_steps:
+                needs_cache(storage)
+            has_cache = Capability.CACHE in has and not _compat.is_earlier(storage)
+            size = min(_ENTRIES_BYTES, self.max_text_bytes) // length if has_cache else 0
+            write = partial(is_killed_in, _die_while_completing, _needs_process(open_in_process))
+            timed, watched, *lists = (
+                _Outcomes([f"{letter}{n}" for n in range(length)], size, has_steps) for letter in "abcdef"
+            )
+            await timed.prepare(storage)
+            changes, began = timed.changes(), time.monotonic()
+            await storage.apply(changes)
+            early, late = 0.0, 2 * (time.monotonic() - began)
+            if Capability.SHARED in has:
+                await watched.prepare(storage)
+                await write(watched, PATIENCE, kill_when=partial(watched.shows, storage))
+                await self._is_stored_whole(storage, watched)
+        # A list is torn between its first and its last commit, so each kill halves the time in which to look for those.
+        for outcomes in lists:
+            async with open_storage() as storage:
+                await outcomes.prepare(storage)
+            await write(outcomes, delay := (early + late) / 2)
+            async with open_storage() as storage:
+                early, late = (
+                    (early, delay) if await self._is_stored_whole(storage, outcomes) else (delay, late)
+                )
+
+    async def _is_stored_whole(self, storage: QueueStorage, outcomes: _Outcomes) -> bool:
+        """Return whether a list is stored; fail if only a part of it is."""
+        async with asyncio.timeout(PATIENCE + self.max_lease_seconds):
+            parts = await outcomes.stored_parts(storage)
+            if len(set(parts.values())) > 1:
+                # A server may have committed the list between two reads.
+                parts = await outcomes.stored_parts(storage)
+        assert len(set(parts.values())) == 1, (
+            f"a process was killed in apply, and only some parts of its list are stored: {parts}. A mail can then be "
+            "sent twice. Write entries and delete steps in the transaction that writes the tasks."
+        )
+        return all(parts.values())

@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from contract_tests import QueueStorageContract
+from docs.examples.json_file_storage import AtomicJsonFileStorage, JsonFileStorage
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.compat import adapters
 from tests.storage.contract.mutants import killed
 
 pytestmark = pytest.mark.slow
@@ -15,6 +17,7 @@ pytestmark = pytest.mark.slow
 TAKEN_OVER = "test_a_killed_queue_is_taken_over"
 LIVE_LOCK = "test_a_live_lock_outlasts_a_dead_one"
 WHOLE_LIST = "test_a_kill_leaves_no_part_of_a_list"
+WHOLE_OUTCOME = "test_a_kill_parts_no_outcome_from_its_entry_or_its_steps"
 
 needs_time_zones = pytest.mark.skipif(
     os.name == "nt" or not Path("/usr/share/zoneinfo/Etc/GMT-14").exists(),
@@ -82,3 +85,39 @@ async def test_an_error_of_the_other_process_is_shown(tmp_path, capfd):
 async def test_another_store_in_the_other_process_is_explained(tmp_path):
     with pytest.raises(AssertionError, match="Does open_in_process open the store of open_storage"):
         await run(TAKEN_OVER, *(partial(SqliteQueueStorage, tmp_path / name) for name in ("one", "other")))
+
+
+@pytest.mark.parametrize(
+    "mutant",
+    [
+        killed.StoresEntriesLast,
+        killed.StoresEntriesFirst,
+        killed.DeletesStepsFirst,
+        killed.StoresEntriesLastUnseen,
+    ],
+)
+@pytest.mark.long_after_first
+async def test_an_outcome_in_two_transactions_fails(tmp_path, mutant):
+    with pytest.raises(AssertionError, match="in the transaction that writes the tasks"):
+        await run(WHOLE_OUTCOME, partial(mutant, tmp_path / "store"), max_changes=1_000)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("adapter", [AtomicJsonFileStorage, killed.KeepsOnlySteps, killed.KeepsOnlyEntries])
+async def test_an_outcome_in_one_transaction_passes(tmp_path, adapter):
+    await run(WHOLE_OUTCOME, partial(adapter, tmp_path / "store"))
+
+
+def open_earlier_wrapper(path):
+    return adapters.Wrapper(SqliteQueueStorage(path))
+
+
+@pytest.mark.long
+async def test_an_adapter_of_an_earlier_release_keeps_its_outcomes_whole(tmp_path):
+    await run(WHOLE_OUTCOME, partial(open_earlier_wrapper, tmp_path / "store"))
+
+
+@pytest.mark.parametrize("adapter", [JsonFileStorage, killed.HasNoTransaction])
+async def test_an_adapter_with_neither_steps_nor_entries_is_not_killed_for_them(tmp_path, adapter):
+    with pytest.raises(pytest.fail.Exception, match="skipped: this adapter does not declare"):
+        await run(WHOLE_OUTCOME, partial(adapter, tmp_path / "store"))

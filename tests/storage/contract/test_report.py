@@ -45,7 +45,7 @@ REPORT = [
     "  Lacks the field is_replacing. A retry of many tasks also runs calls that a newer one has replaced.",
     "  Not checked: that a queue survives a kill. Override the fixture open_in_process.",
     "  Not checked: that an outage gives no wrong answers. Override the fixture outage.",
-    "  Not declared, and so not checked: STEPS, METADATA.",
+    "  Not declared, and so not checked: STEPS, METADATA, CACHE.",
     'No test can check a loss of power * "What the tests do not check" in docs/maintainers/storage-contract.md.',
 ]
 

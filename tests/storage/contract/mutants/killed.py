@@ -8,9 +8,9 @@ import time
 from contextlib import suppress
 from typing import ClassVar
 
-from docs.examples.json_file_storage import SharedJsonFileStorage
+from docs.examples.json_file_storage import AtomicJsonFileStorage, SharedJsonFileStorage
 from durable_queue import QueueInUseError, Update
-from durable_queue.storage import Capability, ForwardingStorage
+from durable_queue.storage import Capability, ForgetSteps, ForwardingStorage, SaveEntry
 from durable_queue_sqlite import SqliteQueueStorage
 
 
@@ -124,3 +124,50 @@ class RefusesUpdates(_AroundSqlite):
         if isinstance(changes[0], Update):
             raise OSError("no update is taken")
         await super().apply(changes)
+
+
+class _InTwoTransactions:
+    """Writes the two parts that `split` returns one after the other."""
+
+    async def apply(self, changes):
+        tasks = [change for change in changes if not isinstance(change, SaveEntry)]
+        entries = [change for change in changes if isinstance(change, SaveEntry)]
+        for part in filter(None, self.split(tasks, entries)):
+            await super().apply(part)
+
+
+class StoresEntriesLast(_InTwoTransactions, _AroundSqlite):
+    def split(self, tasks, entries):
+        return tasks, entries
+
+
+class StoresEntriesFirst(_InTwoTransactions, _AroundSqlite):
+    def split(self, tasks, entries):
+        return entries, tasks
+
+
+class DeletesStepsFirst(_InTwoTransactions, _AroundSqlite):
+    def split(self, tasks, entries):
+        return [ForgetSteps(one.task.id) for one in tasks if one.task.status == "completed"], tasks + entries
+
+
+class StoresEntriesLastUnseen(_InTwoTransactions, AtomicJsonFileStorage):
+    """Nobody may look while it writes. Its second write is so slow that a busy machine cannot hide the gap."""
+
+    split = StoresEntriesLast.split
+
+    def _commit(self, change):
+        if any(
+            task.status == "completed" and task.id not in self._contents.entries
+            for task in self._contents.tasks.values()
+        ):
+            time.sleep(1)
+        return super()._commit(change)
+
+
+class KeepsOnlySteps(_AroundSqlite):
+    capabilities = Capability.ATOMIC | Capability.STEPS
+
+
+class KeepsOnlyEntries(_AroundSqlite):
+    capabilities = Capability.ATOMIC | Capability.CACHE
