@@ -7,14 +7,14 @@ import os
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
 from random import Random
 from typing import TypeAlias
 
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.errors import original_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
-from durable_queue.clock import FAKE_START, FakeQueueClock
+from durable_queue.clock import FAKE_START, FakeQueueClock, SystemQueueClock
 from durable_queue.errors import TaskCancelledError, TaskTimeoutError
 from durable_queue.outcomes import Completed, Failed, Parked
 from durable_queue.queue import DurableQueue, engine_of
@@ -73,7 +73,7 @@ class Block:
     def warn_of_expiry(self, task_type: str, expires_at: datetime) -> None:
         """Give a Python warning, once for each type. A test that passes does not show its log."""
         # A round time near the clock's start is the test's own, such as ``clock.now() - timedelta(days=90)``.
-        is_real = expires_at.microsecond or expires_at - datetime.now(UTC) < FAKE_START - expires_at
+        is_real = expires_at.microsecond or expires_at - SystemQueueClock().now() < FAKE_START - expires_at
         if not is_real or task_type in self._expired_types:
             return
         self._expired_types.add(task_type)
