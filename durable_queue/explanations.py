@@ -59,7 +59,7 @@ class ExplanationReason:
     Attributes:
         kind: what it is.
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
-            `DEPENDENCY`, why a ready task waits: ``"failed_work"`` or ``"retried_dependency"``,
+            `DEPENDENCY`, why a ready task waits: ``"same_key"``, ``"failed_work"`` or ``"retried_dependency"``,
             ``"earlier_run"``, or ``"last_run"``. It is ``"in_order"`` if `task_ids` begins with the first task in the
             order of the group.
         since: when the wait began, if known.

@@ -269,8 +269,7 @@ def _before(place: ReadyKey | None, tasks: list[StoredTask]) -> list[StoredTask]
 
 def _starts_plainly(task: StoredTask) -> bool:
     """Whether no rule of `claim_next` but the limits can keep a ready task from starting."""
-    has_key = task.deduplication_key is not None or task.in_order
-    return task.expires_at is None and not has_key and not may_have_to_wait(task)
+    return task.expires_at is None and not task.in_order and not may_have_to_wait(task)
 
 
 def claim(tx: Transaction, task: StoredTask) -> StoredTask:

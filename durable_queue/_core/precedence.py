@@ -1,16 +1,20 @@
 """Ready tasks that have to let another task go first.
 
-There are three kinds: a cleanup while the failed job still works (S4.10), the next run of a schedule while an earlier
-run waits for its retry (S18.3), and a task on its last run after crashes while another such task runs (S7.18).
+There are four kinds: a task while another with its deduplication key runs (S2.22), a cleanup while the failed job still
+works (S4.10), the next run of a schedule while an earlier run waits for its retry (S18.3), and a task on its last run
+after crashes while another such task runs (S7.18).
 
 None of this is stored as a dependency. A hold, a gate or a postponement can end the wait at any time, so the rules are
 applied whenever a task is about to be claimed. A task that has to wait joins a line (see `waiting_lines.py`).
 All last runs have one cause. Each other task has a line to itself, whose cause is its own id.
+
+A task that waits for its key joins no line, because few ever do. Dependencies put the tasks of a key in order, and the
+rule here only catches those that a cancel or a retry has left without one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -25,7 +29,7 @@ from durable_queue.outcomes import Interrupted
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
-Why: TypeAlias = Literal["failed_work", "retried_dependency", "earlier_run", "last_run"]
+Why: TypeAlias = Literal["same_key", "failed_work", "retried_dependency", "earlier_run", "last_run"]
 """The rule that makes a task wait. It is the `name` of the reason in an explanation."""
 
 _LAST_RUN = object()
@@ -61,6 +65,7 @@ def may_have_to_wait(task: StoredTask) -> bool:
     return (
         task.interruptions > 0
         or task.schedule is not None
+        or task.deduplication_key is not None
         or task.on_dependency_failure is DependencyFailurePolicy.RUN
     )
 
@@ -73,6 +78,7 @@ class Precedence:
 
     Args:
         lines: where the tasks wait.
+        on_cluster: by id, the tasks whose functions run on a cluster. They hold no slot.
         is_gated: whether a closed gate keeps the tasks of a type from starting.
         runs_alone: whether a type has ``max_concurrent=1``.
         interruption_of: how an interruption counts for a task.
@@ -85,12 +91,14 @@ class Precedence:
         self,
         lines: WaitingLines,
         *,
+        on_cluster: Mapping[str, StoredTask],
         is_gated: Callable[[str], bool],
         runs_alone: Callable[[str], bool],
         interruption_of: Callable[[StoredTask], Interrupted],
     ) -> None:
         self.holds_back = False
         self._lines = lines
+        self._on_cluster = on_cluster
         self._is_gated = is_gated
         self._runs_alone = runs_alone
         self._interruption_of = interruption_of
@@ -198,6 +206,10 @@ class Precedence:
         return None if wait is None else wait.ahead
 
     async def _search(self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]) -> _Wait | None:
+        if task.deduplication_key is not None:
+            running = list(running)
+            if other := await self._running_with_key_of(tx, task, running):
+                return _Wait(Ahead(other, "same_key"), basis=set())
         if self._is_last_run(task, task.attempts + 1) and (other := self._last_run_among(running)):
             return _Wait(Ahead(other, "last_run"), basis=set())
         if task.schedule is not None and self._runs_alone(task.type):
@@ -207,6 +219,19 @@ class Precedence:
         if task.on_dependency_failure is DependencyFailurePolicy.RUN:
             return await self._search_for_cleanup(tx, task)
         return None
+
+    async def _running_with_key_of(
+        self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
+    ) -> StoredTask | None:
+        def with_its_key(tasks: Iterable[StoredTask]) -> list[StoredTask]:
+            return [one for one in tasks if one.deduplication_key == task.deduplication_key and one.id != task.id]
+
+        if others := with_its_key(running):
+            return others[0]
+        # A call on a cluster is forgotten only after its outcome is stored, so its record has to tell.
+        ids = [one.id for one in with_its_key(self._on_cluster.values())]
+        stored = await tx.get_many(ids) if ids else {}
+        return next((one for one in stored.values() if one.status is TaskStatus.RUNNING), None)
 
     def _still_ahead(self, tx: Transaction, wait: _Wait) -> Ahead | None:
         """Return a task that goes first, if one can be found without a read."""

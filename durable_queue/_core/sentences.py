@@ -31,6 +31,7 @@ _WITH_OWNER = "with the task or group that it belongs to"
 _REASONS_OF_READY_TASKS = (ReasonKind.LIMIT, ReasonKind.RATE, ReasonKind.GATE, ReasonKind.SLOTS)
 
 _TASKS_AHEAD = {
+    "same_key": "another task with its deduplication key",
     "failed_work": "the rest of the work that has failed or was cancelled",
     "retried_dependency": "a dependency that was retried",
     "earlier_run": "an earlier run of its schedule",

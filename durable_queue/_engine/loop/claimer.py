@@ -98,7 +98,8 @@ class Claimer:
 
     def _running(self, batch: Batch, claimed: Sequence[StoredTask] = ()) -> Iterator[StoredTask]:
         """Yield the tasks that run once the outcomes of a batch and some claims are stored."""
-        yield from (one.task for one in self._parts.slots.attempts.values() if one not in batch.attempts)
+        ending = set(batch.attempts)
+        yield from (one.task for one in self._parts.slots.attempts.values() if one not in ending)
         yield from claimed
 
     async def _keeps_back(

@@ -47,6 +47,7 @@ class ReadyIndexes:
         self.keyed = KeyedReady(registry, limiter.keyed_types, self.lines)
         self.precedence = Precedence(
             self.lines,
+            on_cluster=limiter.hand_offs,
             is_gated=limiter.is_gated,
             runs_alone=limiter.runs_alone,
             interruption_of=registry.interruption_of,
