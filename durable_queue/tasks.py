@@ -355,7 +355,8 @@ class StoredTask:
         inherits_group: whether it got its group from the task that it was stored for, and not by name.
         turn: for an input, the dependencies that it has only because its user has them.
         has_turn_time: whether its `next_attempt_at` is that of its user.
-        behind: the dependencies that the queue has added so that it does not run beside them. They only have to end.
+        behind: the dependencies that it must not run beside. Those that are also in `tolerated` only have to end. The
+            others have its deduplication key, and had failed or were cancelled when the caller named them.
         outlasts: for a task with a `deduplication_key` or `in_order` that is about to end, the active tasks of its
             tree. It stays active until they have ended.
         held_with_owner: whether it is held only with an owner or a spawner, or through a group that it has inherited.
@@ -512,8 +513,8 @@ class StoredTask:
 
     @property
     def added_dependencies(self) -> frozenset[str]:
-        """The dependencies that no caller has asked for: `turn` and `behind`."""
-        return self.turn | self.behind if self.behind else self.turn
+        """The dependencies that only say when it may start: `turn`, and those of `behind` that only have to end."""
+        return self.turn | (self.behind & self.tolerated) if self.behind else self.turn
 
     @property
     def own_dependencies(self) -> tuple[str, ...]:

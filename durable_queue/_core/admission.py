@@ -19,7 +19,7 @@ from durable_queue._core.dependencies import (
     settle,
     state_of,
 )
-from durable_queue._core.keys import Access, as_successor, find_holder, will_do_the_work
+from durable_queue._core.keys import Access, as_successor, find_holder, will_do_the_work, with_marked_edges
 from durable_queue._core.ordering import NO_ORDER, is_in_line, last_member, placed_after
 from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
@@ -415,16 +415,16 @@ async def _put_graph(
         if len(linked) % CHECKPOINT_EVERY == 0:
             await checkpoint()
     order = _names_in_order(linked, name_of)
+    outside = {id_ for task in linked.values() for id_ in task.depends_on if id_ not in name_of}
+    states = await _read_dependencies(tx, outside, holders)
+    if tx.storage.keeps_children and any(state.key for state in states.values()):
+        linked = {id_: with_marked_edges(task, states) for id_, task in linked.items()}
     follows = {
-        id_of[name]: ids
-        for name, draft in drafts.items()
-        if draft.outputs and tx.storage.keeps_children and (ids := _followed(linked[id_of[name]], holders))
+        id_of[name]: ids for name, draft in drafts.items() if draft.outputs and (ids := _followed(linked[id_of[name]]))
     }
     if follows or any(draft.turn is not NO_TURN for draft in drafts.values()):
         linked |= _delayed_inputs(tx, drafts, linked, id_of, follows)
         order = _names_in_order(linked, name_of)
-    outside = {id_ for task in linked.values() for id_ in task.depends_on if id_ not in name_of}
-    states = await _read_dependencies(tx, outside, holders)
     for index, name in enumerate(order, 1):
         record = linked[id_of[name]]
         verdict = evaluate(record, states)
@@ -450,13 +450,9 @@ def _names_in_order(linked: Mapping[str, StoredTask], name_of: Mapping[str, str]
     )
 
 
-def _followed(task: StoredTask, holders: Mapping[str, DependencyState]) -> tuple[str, ...]:
-    """Return the holder of its key that a new task follows. `behind` lacks one that `depends_on` has named."""
-    if (key := task.deduplication_key) is None:
-        return ()
-    return tuple(task.behind) or tuple(
-        id_ for id_ in task.depends_on if id_ in holders and holders[id_].key == key
-    )
+def _followed(task: StoredTask) -> tuple[str, ...]:
+    """Return the holders of its key that a new task comes after."""
+    return tuple(sorted(task.added_dependencies))
 
 
 def _delayed_inputs(

@@ -17,7 +17,7 @@ from durable_queue._core.ordering import advance
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import needs, reach, stopping_below, waits_for_turn, walk
+from durable_queue._core.trees import is_successor, needs, reach, stopping_below, waits_for_turn, walk
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
 from durable_queue.letters import DeadReason
 from durable_queue.storage._ordering import indexed_key, is_expired, order_key
@@ -78,10 +78,10 @@ class Blocked(NamedTuple):
     state: DependencyState
 
 
-def state_for(dependent: StoredTask, state: DependencyState) -> DependencyState:
+def state_for(dependent: StoredTask, dependency: str, state: DependencyState) -> DependencyState:
     """Return what the state of a dependency means for one dependent."""
-    # With `deduplicate_running=False` this edge only orders the two tasks, so a failure must not cancel the new one.
-    if state.key is not None and state.key == dependent.deduplication_key and state.did_not_complete:
+    # Such an edge only orders the two tasks, so a failure must not cancel the new one.
+    if state.key is not None and state.did_not_complete and is_successor(dependent, dependency, state.key):
         return state._replace(status=TaskStatus.COMPLETED)
     return state
 
@@ -265,7 +265,7 @@ async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> li
                 ended.append(end_expired(tx, task))
                 continue
             states = {
-                id_: state_for(task, stored[id_] if id_ in stored else state_of(id_, tx.records.get(id_)))
+                id_: state_for(task, id_, stored[id_] if id_ in stored else state_of(id_, tx.records.get(id_)))
                 for id_ in task.depends_on
                 if id_ in stored or id_ in tx.records
             }
@@ -311,7 +311,7 @@ def _ids_to_read(tx: Transaction, task: StoredTask) -> Iterable[str]:
     """Return the ids of the dependencies that must be read to evaluate a task."""
     # None if a record in the transaction blocks it: a stored blocker would have ended the task earlier.
     known = {
-        id_: state_for(task, state_of(id_, tx.records.get(id_)))
+        id_: state_for(task, id_, state_of(id_, tx.records.get(id_)))
         for id_ in task.depends_on
         if id_ in tx.records
     }

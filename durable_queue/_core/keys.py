@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 
 from durable_queue._core import transitions
-from durable_queue._core.dependencies import end_expired, settle
+from durable_queue._core.dependencies import DependencyState, end_expired, settle
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import can_be_deferred
 from durable_queue._core.trees import is_stopping, walk
-from durable_queue.storage._ordering import is_expired
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.storage._ordering import is_expired, order_key
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
 
 class Access(Enum):
@@ -79,6 +79,20 @@ def as_successor(tx: Transaction, task: StoredTask, ids: Sequence[str]) -> Store
         return transitions.behind(task, ids)
     # The equal keys alone then say that these edges only order the tasks.
     return transitions.changed(task, depends_on=(*task.depends_on, *ids))
+
+
+def with_marked_edges(task: StoredTask, states: Mapping[str, DependencyState]) -> StoredTask:
+    """Return a new record that says what it means by each dependency with its own deduplication key.
+
+    The task comes after an active one, however that ends. It needs one that has failed or was cancelled.
+    """
+    key = task.deduplication_key
+    if key is None or task.on_dependency_failure is DependencyFailurePolicy.RUN:
+        return task
+    named = {id_: states[id_] for id_ in task.depends_on if id_ in states and states[id_].key == key}
+    active = {id_ for id_, state in named.items() if state.is_active}
+    needed = {id_ for id_, state in named.items() if state.did_not_complete}
+    return transitions.changed(task, behind=task.behind | active | needed, tolerated=task.tolerated | active)
 
 
 def _is_giving_up(task: StoredTask) -> bool:
@@ -159,6 +173,18 @@ class Successors:
                         if can_be_deferred(task, ids):
                             tx.put(transitions.defer(task, ids, tx.now))
         return len(tx.journal) > mark
+
+
+async def may_succeed(tx: Transaction, parent: StoredTask, holder: StoredTask) -> bool:
+    """Whether a retried parent can be put behind the holder of its key: an earlier task that does not depend on it."""
+    if parent.children is None or order_key(holder) > order_key(parent):
+        return False
+    seen, level = {parent.id}, [parent.id]
+    while level and holder.id not in seen:
+        dependents = await tx.dependents_of(level, without=seen)
+        level = [task.id for task in dependents if task.status is not TaskStatus.COMPLETED]
+        seen.update(level)
+    return holder.id not in seen
 
 
 async def succeed(tx: Transaction, task: StoredTask, holder: StoredTask) -> None:

@@ -20,7 +20,7 @@ from durable_queue._core.dependencies import (
     state_for,
 )
 from durable_queue._core.failures import is_confirmed, is_dependency_failure
-from durable_queue._core.keys import find_holder, succeed
+from durable_queue._core.keys import find_holder, may_succeed, succeed
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.ordering import passed_among, unlinked
 from durable_queue._core.outdated import OutdatedSearch
@@ -392,11 +392,11 @@ async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyS
             await checkpoint()
         states |= await read_states(tx, task.depends_on[start : start + EDGES_PER_SLICE])
     excuse_deleted(task, states)
-    return {id_: state_for(task, state) for id_, state in states.items()} if _may_follow(task) else states
+    return {id_: state_for(task, id_, state) for id_, state in states.items()} if _may_follow(task) else states
 
 
 def _may_follow(task: StoredTask) -> bool:
-    """Whether a dependency with the same key can be one that the task only follows (`deduplicate_running=False`).
+    """Whether a dependency with the same key can be one that the task only follows, if their edge has no mark.
 
     A task that named a failed holder of its key itself was ended by that at once, unless its policy is to run anyway.
     """
@@ -429,12 +429,15 @@ async def _reopen_one(
             predecessor = holder
         elif (
             holder
-            and holder.id not in task.behind
+            and holder.id not in task.behind & task.tolerated
             and not (holder.id in task.depends_on and _may_follow(task))
         ):
-            raise TaskStateError(
-                f"task {task.id!r} cannot be retried: the active task {holder.id!r} holds its deduplication key"
-            )
+            if not await may_succeed(tx, task, holder):
+                raise TaskStateError(
+                    f"task {task.id!r} cannot be retried: the active task {holder.id!r} holds its deduplication key"
+                )
+            # `keep_trees_apart` makes its children wait.
+            task = transitions.behind(task, [holder.id])
     if resumable := _resumable_outputs(task, states):
         await resume(tx, resumable)
         states = await _states_of(tx, task)

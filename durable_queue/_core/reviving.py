@@ -135,7 +135,7 @@ async def _give_turn(tx: Transaction, resumed: Mapping[str, StoredTask], need: N
 async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -> None:
     """Let some delayed inputs stop waiting for the time and the dependencies that their new user does not wait for."""
     # The inputs of a successor stay behind its predecessor.
-    kept = need.shares.union(*(task.behind for task in tasks))
+    kept = need.shares.union(*(task.behind & task.tolerated for task in tasks))
     waiting = []
     for task in tasks:
         record = _without_edges(task, task.turn - kept, need, keeps_tolerated=tx.storage.keeps_children)

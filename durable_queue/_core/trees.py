@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Container, Iter
 from operator import attrgetter
 from typing import NamedTuple
 
+from durable_queue._compat.records import guess_follows
 from durable_queue._core.batches import Batches
 from durable_queue._core.outputs import Records
 from durable_queue._core.transaction import Transaction, checkpoint
@@ -73,6 +74,13 @@ def needs(task: StoredTask, dependency: str) -> bool:
     with_default = task.tolerated if task.children is None else task.children.tolerated
     is_output = dependency in with_default and dependency not in task.turn and dependency not in task.behind
     return not task.outlasts and (is_output or not task.tolerates(dependency))
+
+
+def is_successor(task: StoredTask, dependency: str, key: str | None) -> bool:
+    """Whether a task only comes after a dependency that has the same deduplication `key`, however that one ends."""
+    if dependency in task.behind or dependency in task.turn:
+        return key is not None and key == task.deduplication_key and dependency in task.tolerated
+    return guess_follows(task, key)
 
 
 def waits_for_turn(task: StoredTask) -> bool:
@@ -146,9 +154,9 @@ def _needed_by(outside: list[StoredTask], tasks: Mapping[str, StoredTask], named
 
 
 def _is_needed_by(taker: StoredTask, task: StoredTask) -> bool:
-    is_successor = task.deduplication_key is not None and task.deduplication_key == taker.deduplication_key
+    is_needed = needs(taker, task.id) and not is_successor(taker, task.id, task.deduplication_key)
     # If a child outlived its cancelled owner, it would run beside the next task in the order.
-    return needs(taker, task.id) and not is_successor and not task.has_ordered_owner
+    return is_needed and not task.has_ordered_owner
 
 
 async def stopping_below(tx: Transaction, task: StoredTask) -> list[str]:

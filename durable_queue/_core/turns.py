@@ -63,7 +63,10 @@ def with_turns(
     """
 
     def own_turn(task_id: str) -> Turn:
-        return turns.get(task_id, NO_TURN)._replace(behind=follows.get(task_id, ()))
+        turn, behind = turns.get(task_id, NO_TURN), follows.get(task_id, ())
+        # The caller may have named the holder too, which still only has to end.
+        after = tuple(id_ for id_ in turn.after if id_ not in behind) if behind else turn.after
+        return Turn(turn.at, after, behind)
 
     # A delay is known to take long, and a dependency may end at once. So the turns are compared by their times first.
     lateness: dict[str, tuple[datetime, bool]] = {}
