@@ -18,14 +18,16 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
+from durable_queue._core.batches import Batches
 from durable_queue._core.failures import is_dependency_failure
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
-from durable_queue._core.transaction import Transaction
+from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._core.trees import walk
 from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.clock import EPOCH
 from durable_queue.outcomes import Interrupted
+from durable_queue.retry import ENDLESS
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
 
@@ -49,13 +51,15 @@ class _Wait:
     Attributes:
         ahead: the task that goes first; None while it is not known which of the parts that is.
         basis: the ids of the records whose change calls for a new search.
+        takes_defaults: for a cleanup, whether it goes on after the failure by `output_or`, and not by its policy.
         parts: for a cleanup, the ids of the unfinished tasks of the failed work.
         watched: the basis, and the ids of the tasks that have gone first so far.
     """
 
-    def __init__(self, ahead: Ahead | None, basis: set[str]) -> None:
+    def __init__(self, ahead: Ahead | None, basis: set[str], *, takes_defaults: bool = False) -> None:
         self.ahead = ahead
         self.basis = basis
+        self.takes_defaults = takes_defaults
         self.parts: set[str] = set()
         self.watched: set[str] = set()
 
@@ -66,7 +70,14 @@ def may_have_to_wait(task: StoredTask) -> bool:
         task.interruptions > 0
         or task.schedule is not None
         or task.deduplication_key is not None
-        or task.on_dependency_failure is DependencyFailurePolicy.RUN
+        or _may_be_cleanup(task)
+    )
+
+
+def _may_be_cleanup(task: StoredTask) -> bool:
+    """Whether a task also runs after a dependency has failed: by its policy, or with `output_or`."""
+    return task.on_dependency_failure is DependencyFailurePolicy.RUN or (
+        bool(task.tolerated) and task.takes_outputs
     )
 
 
@@ -216,7 +227,7 @@ class Precedence:
             for run in await tx.group(GROUP, TaskStatus.RETRY_SCHEDULED):
                 if is_run_of(task.schedule, run) and not run.held:
                     return _Wait(Ahead(run, "earlier_run"), {task.id, run.id})
-        if task.on_dependency_failure is DependencyFailurePolicy.RUN:
+        if _may_be_cleanup(task):
             return await self._search_for_cleanup(tx, task)
         return None
 
@@ -224,7 +235,9 @@ class Precedence:
         self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
     ) -> StoredTask | None:
         def with_its_key(tasks: Iterable[StoredTask]) -> list[StoredTask]:
-            return [one for one in tasks if one.deduplication_key == task.deduplication_key and one.id != task.id]
+            return [
+                one for one in tasks if one.deduplication_key == task.deduplication_key and one.id != task.id
+            ]
 
         if others := with_its_key(running):
             return others[0]
@@ -245,7 +258,7 @@ class Precedence:
             if task and (task.id in wait.parts or task.parent_id in wait.parts)
         ]
         wait.parts.update(task.id for task in changed)
-        return self._last_at_work(changed, tx.now)
+        return self._last_at_work(wait, changed, tx.now)
 
     def _last_run_among(self, running: Iterable[StoredTask]) -> StoredTask | None:
         return next((task for task in running if self._is_last_run(task, task.attempts)), None)
@@ -260,12 +273,16 @@ class Precedence:
 
     async def _search_for_cleanup(self, tx: Transaction, task: StoredTask) -> _Wait | None:
         added = task.added_dependencies
-        wait = _Wait(None, {task.id, *task.depends_on})
-        found = await tx.get_many([id_ for id_ in task.depends_on if id_ not in added])
-        for dependency in found.values():
-            if not dependency.status.is_terminal:
-                return _Wait(Ahead(dependency, "retried_dependency"), wait.basis)
-        failed = list(filter(_did_not_complete, found.values()))
+        wait = _Wait(None, {task.id, *task.depends_on}, takes_defaults=task.takes_outputs)
+        failed: list[StoredTask] = []
+        async for _, found in Batches(
+            tx, [id_ for id_ in task.depends_on if id_ not in added and task.tolerates(id_)]
+        ):
+            for dependency in found.values():
+                if not (dependency.status.is_terminal or _is_given_up(wait, dependency)):
+                    return _Wait(Ahead(dependency, "retried_dependency"), wait.basis)
+            failed += filter(_did_not_complete, found.values())
+            await checkpoint()
         # In a chain, the cleanup may depend on a later step, which was cancelled only because the job had failed.
         failed += [one async for one in walk(tx, failed, _did_not_complete, _possible_causes)]
         wait.basis.update(one.id for one in failed)
@@ -275,12 +292,13 @@ class Precedence:
                 wait.basis.update(() if one.id in tx.records else [one.id])
             elif one.id != task.id:
                 wait.parts.add(one.id)
-                wait.ahead = self._last_at_work([one, wait.ahead.task] if wait.ahead else [one], tx.now)
+                wait.ahead = self._last_at_work(wait, [one, wait.ahead.task] if wait.ahead else [one], tx.now)
         return wait if wait.ahead else None
 
-    def _last_at_work(self, tasks: Iterable[StoredTask], now: datetime) -> Ahead | None:
+    def _last_at_work(self, wait: _Wait, tasks: Iterable[StoredTask], now: datetime) -> Ahead | None:
         """Return the task that is likely to end last, because its end calls for the fewest searches."""
-        last = max((task for task in tasks if self._is_at_work(task, now)), key=_lateness, default=None)
+        at_work = (task for task in tasks if self._is_at_work(task, now) and not _is_given_up(wait, task))
+        last = max(at_work, key=_lateness, default=None)
         return None if last is None else Ahead(last, "failed_work")
 
     def _is_at_work(self, task: StoredTask, now: datetime) -> bool:
@@ -290,6 +308,12 @@ class Precedence:
         waits_for_retry = task.status is TaskStatus.RETRY_SCHEDULED and not (task.is_postponed or task.held)
         is_ready = is_eligible(task, now) and not is_expired(task, now)
         return (waits_for_retry or is_ready) and not self._is_gated(task.type)
+
+
+def _is_given_up(wait: _Wait, part: StoredTask) -> bool:
+    """Whether a task with `output_or` goes on without a part, because that has failed and is retried without end."""
+    failures = part.attempts - (part.status is TaskStatus.RUNNING)
+    return wait.takes_defaults and failures > 0 and part.retry_policy.max_attempts == ENDLESS
 
 
 def _did_not_complete(task: StoredTask) -> bool:
