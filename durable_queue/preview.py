@@ -7,8 +7,7 @@ from datetime import datetime, timedelta
 from typing import TypeVar
 
 from durable_queue._core import cancelling, holding, operations
-from durable_queue._core.rejoining import check_outdates_nothing
-from durable_queue._core.reopening import reopen, retry
+from durable_queue._core.reopening import Chosen, retry
 from durable_queue._core.rescheduling import reschedule
 from durable_queue._core.transaction import Transaction
 from durable_queue._options.enqueue import checked_reschedule_options
@@ -136,9 +135,14 @@ async def retry_keeping_time(
     A cancelled task keeps its earliest start, and a task with `in_order` must not outdate an earlier failure.
     """
     tx = preview._tx  # noqa: SLF001 - the same module
-    await check_outdates_nothing(tx, task_id)
     await preview._try(  # noqa: SLF001 - as above
-        reopen(
-            tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh, without=without
+        retry(
+            tx,
+            task_id,
+            retry_policy=None,
+            dependents=dependents,
+            causes=causes,
+            fresh=fresh,
+            chosen=Chosen(without),
         )
     )

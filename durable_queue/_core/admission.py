@@ -420,7 +420,9 @@ async def _put_graph(
     if tx.storage.keeps_children and any(state.key for state in states.values()):
         linked = {id_: with_marked_edges(task, states) for id_, task in linked.items()}
     follows = {
-        id_of[name]: ids for name, draft in drafts.items() if draft.outputs and (ids := _followed(linked[id_of[name]]))
+        id_of[name]: ids
+        for name, draft in drafts.items()
+        if draft.outputs and (ids := _followed(linked[id_of[name]]))
     }
     if follows or any(draft.turn is not NO_TURN for draft in drafts.values()):
         linked |= _delayed_inputs(tx, drafts, linked, id_of, follows)

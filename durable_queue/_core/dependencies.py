@@ -265,7 +265,9 @@ async def evaluate_waiting(tx: Transaction, waiting: Iterable[StoredTask]) -> li
                 ended.append(end_expired(tx, task))
                 continue
             states = {
-                id_: state_for(task, id_, stored[id_] if id_ in stored else state_of(id_, tx.records.get(id_)))
+                id_: state_for(
+                    task, id_, stored[id_] if id_ in stored else state_of(id_, tx.records.get(id_))
+                )
                 for id_ in task.depends_on
                 if id_ in stored or id_ in tx.records
             }

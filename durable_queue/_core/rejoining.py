@@ -1,6 +1,6 @@
-"""Puts retried tasks with `in_order` back in their places, or refuses the retry (S32.5, S32.6).
+"""The end of every retry: puts the reopened tasks back in their places, or refuses the retry (S23.6, S32.5, S32.6).
 
-This comes at the end of a retry, because the tasks of one retry are not reopened in the order of their places.
+This comes last, because the tasks of one retry are not reopened in the order of their places.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from durable_queue._core.dependencies import evaluate_waiting, settle
 from durable_queue._core.ordering import ahead_of, failure_left_before, is_in_line, passed_among
+from durable_queue._core.overlap import keep_trees_apart
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import TaskStateError
 from durable_queue.storage._ordering import order_key
@@ -17,12 +18,20 @@ from durable_queue.tasks import StoredTask, TaskStatus
 _AGAIN = "if its work is still wanted, enqueue a new task, with another key if it has one"
 
 
-async def rejoin_order(tx: Transaction, mark: int) -> None:
-    """Line up the tasks with `in_order` that were reopened since a mark of the journal.
+async def finish_retry(tx: Transaction, mark: int, *, is_alone: bool = False) -> None:
+    """Line up the tasks that were reopened since a mark of the journal, by their keys and by `in_order`.
+
+    Args:
+        tx: has the reopened tasks.
+        mark: the length of the journal before the retry.
+        is_alone: whether one task was retried without its dependents and causes. Its parents are then not looked at,
+            because a loop over the children of a wide parent would read that parent for each of them.
 
     Raises:
         TaskStateError: a task or a child would run out of order. The caller has to undo the retry.
     """
+    if not is_alone:
+        await keep_trees_apart(tx, mark)
     tasks = {id_: task for id_, task, _, _ in tx.journal[mark:] if task}.values()
     waiting = [task for task in tasks if is_in_line(task)]
     parents = [task for task in tasks if task.in_order and task.children is not None]
@@ -36,15 +45,10 @@ async def rejoin_order(tx: Transaction, mark: int) -> None:
     await settle(tx, await evaluate_waiting(tx, waiting))
 
 
-async def check_outdates_nothing(tx: Transaction, task_id: str) -> None:
-    """Refuse a task that a filter has chosen if it would pass a failure. Call this for the tasks in their order."""
-    task = await tx.require(task_id)
+async def failure_outdated_by(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Return an earlier failure with `in_order` that the retry of a task would pass. Ask for tasks in their order."""
     owner = await ordered_owner(tx, task) if task.in_order or task.has_ordered_owner else None
-    if owner and await failure_left_before(tx, owner):
-        raise TaskStateError(
-            f"the retry of task {task_id!r} would outdate an earlier failed task with in_order; "
-            "`durable-queue why` names the task to retry first"
-        )
+    return owner and await failure_left_before(tx, owner)
 
 
 async def ordered_owner(tx: Transaction, task: StoredTask) -> StoredTask | None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from durable_queue._core import transitions
 from durable_queue._core.dependencies import (
@@ -25,8 +26,7 @@ from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.ordering import passed_among, unlinked
 from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.outputs import complete_parent, needed_outputs
-from durable_queue._core.overlap import keep_trees_apart
-from durable_queue._core.rejoining import rejoin_order
+from durable_queue._core.rejoining import failure_outdated_by, finish_retry
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import is_stopping, stopping_below, waits_for_turn, walk
@@ -38,6 +38,25 @@ from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus,
 _AGAIN = "; to do its work again, enqueue a new task, with another key if it has one"
 
 
+def _refuse_outdating(task: StoredTask, _earlier: StoredTask) -> None:
+    raise TaskStateError(
+        f"the retry of task {task.id!r} would outdate an earlier failed task with in_order; "
+        "`durable-queue why` names the task to retry first"
+    )
+
+
+class Chosen(NamedTuple):
+    """How to retry a task that a filter has chosen, and that no caller has named.
+
+    Attributes:
+        without: the ids of the outdated tasks, which are not reopened with it.
+        on_outdating: called with the task, and with an earlier failure that it would pass. By default it refuses.
+    """
+
+    without: Container[str] = ()
+    on_outdating: Callable[[StoredTask, StoredTask], None] = _refuse_outdating
+
+
 async def retry(
     tx: Transaction,
     task_id: str,
@@ -46,11 +65,35 @@ async def retry(
     dependents: bool,
     causes: bool = False,
     fresh: bool = False,
+    chosen: Chosen | None = None,
 ) -> str:
-    """Do what `reopen` does, but let the task start at once if a caller had cancelled it (S6.7)."""
+    """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
+
+    With `causes`, the dependencies that block the task are reopened too, at any depth, and so are their dependents
+    (S6.8). A parent is always reopened with its causes. With `fresh`, a parent first loses its children. The inputs
+    of a task are always reopened with the task (S23.6).
+
+    A task that a caller had cancelled starts at once (S6.7), unless it is `chosen`.
+
+    Raises:
+        TaskNotFoundError: the id is not stored.
+        TaskStateError: the task is not failed, cancelled or scheduled for a retry, its key is held by another
+            active task, a dependency did not complete, or it would break `in_order`. The caller undoes the changes.
+    """
     task = await tx.require(task_id)
-    await reopen(tx, task_id, retry_policy=retry_policy, dependents=dependents, causes=causes, fresh=fresh)
-    if loses_time_at_retry(task):
+    if chosen and (earlier := await failure_outdated_by(tx, task)):
+        chosen.on_outdating(task, earlier)
+    without = chosen.without if chosen else ()
+    await _reopen(
+        tx,
+        task,
+        retry_policy=retry_policy,
+        dependents=dependents,
+        causes=causes,
+        fresh=fresh,
+        without=without,
+    )
+    if not chosen and loses_time_at_retry(task):
         task = tx.put(changed(await tx.require(task_id), next_attempt_at=None))
         # Its inputs have got that time from it.
         for one in [one async for one in walk(tx, [task], lambda one: not one.status.is_terminal)]:
@@ -71,31 +114,21 @@ def _was_cancelled_by_caller(task: StoredTask) -> bool:
     return is_on_request and not (is_with_owner or is_confirmed(task.last_failure))
 
 
-async def reopen(
+async def _reopen(
     tx: Transaction,
-    task_id: str,
+    task: StoredTask,
     *,
     retry_policy: RetryPolicy | None,
     dependents: bool,
     causes: bool = False,
     fresh: bool = False,
     without: Container[str] = (),
-) -> str:
-    """Reopen a task and, optionally, the dependents that ended because of it, at any depth (S6.3).
-
-    With `causes`, the dependencies that block the task are reopened too, at any depth, and so are their dependents
-    (S6.8). A parent is always reopened with its causes. With `fresh`, a parent first loses its children. The inputs
-    of a task are always reopened with the task (S23.6). The tasks in `without` stay as they are.
-
-    Raises:
-        TaskNotFoundError: the id is not stored.
-        TaskStateError: the task is not failed, cancelled or scheduled for a retry, its key is held by another
-            active task, a dependency did not complete, or it would break `in_order`. The caller undoes the changes.
-    """
-    task = await tx.require(task_id)
+) -> None:
+    """Do what `retry` does, but leave the time of the task as it is. The tasks in `without` are not reopened."""
+    task_id = task.id
     if task.status is TaskStatus.RETRY_SCHEDULED:
         tx.put(transitions.bring_forward(task, tx.now, retry_policy))
-        return task_id
+        return
     if task.status not in REOPENABLE:
         raise TaskStateError(
             f"task {task_id!r} is {task.status.value}; only failed or cancelled tasks can be retried, and those that "
@@ -123,9 +156,8 @@ async def reopen(
             reopened = await reopen_unblocked(tx, needed | own, is_strict=True, one_tree=needed | own)
         # It is still blocked, and refused below, if a dependency has expired when its key was asked for (S8.3).
         if task_id in reopened:
-            await keep_trees_apart(tx, start)
-            await rejoin_order(tx, start)
-            return task_id
+            await finish_retry(tx, start)
+            return
     states = await _states_of(tx, task)
     if verdict := _obstacle(task, states):
         state = "missing" if verdict.state.status is None else verdict.state.status.value
@@ -142,9 +174,7 @@ async def reopen(
     if dependents:
         cascaded = await _current_dependents(tx, [task_id], without=[task_id])
         await reopen_unblocked(tx, leaving_out(cascaded, without), is_strict=True)
-        await keep_trees_apart(tx, start)
-    await rejoin_order(tx, start)
-    return task_id
+    await finish_retry(tx, start, is_alone=not dependents)
 
 
 def leaving_out(tasks: Mapping[str, StoredTask], ids: Container[str]) -> dict[str, StoredTask]:
@@ -273,7 +303,7 @@ async def retries_for(tx: Transaction, task: StoredTask, most: int) -> list[str]
     ids: list[str] = []
     while len(ids) < most and (first := await _first_to_retry(tx, task)):
         try:
-            await reopen(tx, first.id, retry_policy=None, dependents=first is not task)
+            await _reopen(tx, first, retry_policy=None, dependents=first is not task)
         except TaskStateError:
             break
         ids.append(first.id)
@@ -303,7 +333,7 @@ async def reopen_together(tx: Transaction, ids: Collection[str]) -> None:
     tasks = {id_: task for id_, task in (await tx.get_many(ids)).items() if task.status in REOPENABLE}
     tasks, mark = leaving_out(tasks, await OutdatedSearch(tx).among(tasks.values())), len(tx.journal)
     reopened = await reopen_unblocked(tx, tasks, one_tree=tasks)
-    await rejoin_order(tx, mark)
+    await finish_retry(tx, mark)
     for reader in await tx.dependents_of(reopened, without=reopened) if reopened else ():
         if reader.status is TaskStatus.PENDING:
             tx.put(transitions.defer(reader, (), tx.now))
@@ -392,7 +422,9 @@ async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyS
             await checkpoint()
         states |= await read_states(tx, task.depends_on[start : start + EDGES_PER_SLICE])
     excuse_deleted(task, states)
-    return {id_: state_for(task, id_, state) for id_, state in states.items()} if _may_follow(task) else states
+    return (
+        {id_: state_for(task, id_, state) for id_, state in states.items()} if _may_follow(task) else states
+    )
 
 
 def _may_follow(task: StoredTask) -> bool:

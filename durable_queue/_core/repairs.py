@@ -14,7 +14,7 @@ from typing import NamedTuple
 from durable_queue._core.family import MAX_CHILDREN, QUERY_COST, TooLargeError, ancestors_of
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outdated import OutdatedSearch
-from durable_queue._core.reopening import loses_time_at_retry, reopen, retries_for
+from durable_queue._core.reopening import loses_time_at_retry, retries_for, retry
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import DependencyCycleError, TaskStateError
 from durable_queue.tasks import StoredTask
@@ -102,7 +102,7 @@ async def _from_its_causes(tx: Transaction, task: StoredTask) -> Repair:
 async def _reopened_by(tx: Transaction, top: StoredTask, *, fresh: bool) -> set[str]:
     trial = _Trial(tx.storage, tx.now)
     try:
-        await reopen(trial, top.id, retry_policy=None, dependents=True, fresh=fresh)
+        await retry(trial, top.id, retry_policy=None, dependents=True, fresh=fresh)
     except (DependencyCycleError, TaskStateError):
         return set()
     return {id_ for id_, task in trial.records.items() if task and task.status not in REOPENABLE}

@@ -4,13 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from datetime import datetime
+from typing import Literal, NamedTuple
 
 from durable_queue._core.failures import reason_of, status_of
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.outdated import OutdatedSearch
-from durable_queue._core.overlap import keep_trees_apart
-from durable_queue._core.rejoining import ordered_owner, rejoin_order
-from durable_queue._core.reopening import cascaded_from, leaving_out, reopen, reopen_unblocked, with_causes
+from durable_queue._core.rejoining import finish_retry, ordered_owner
+from durable_queue._core.reopening import (
+    Chosen,
+    cascaded_from,
+    leaving_out,
+    reopen_unblocked,
+    retry,
+    with_causes,
+)
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import is_stopping, walk
@@ -29,8 +36,28 @@ _SEARCHED_PER_LETTER = 4
 """Each batch of a replay repeats the search for newer calls. The batch grows with that search, to keep it linear."""
 
 
+class Hazard(NamedTuple):
+    """A result of a retry of many tasks that its caller is unlikely to want.
+
+    Attributes:
+        kind: ``"outdates"`` if the task passes an earlier failure with `in_order`. ``"without_key"`` if the task is a
+            parent whose children run again while it stays ended, because a later task holds its deduplication key.
+        task: the task.
+        other: the earlier failure, or the holder of the key.
+    """
+
+    kind: Literal["outdates", "without_key"]
+    task: StoredTask
+    other: StoredTask
+
+
 async def reopen_group(
-    tx: Transaction, group: str, *, newer_than: datetime | None, retry_policy: RetryPolicy | None
+    tx: Transaction,
+    group: str,
+    hazards: list[Hazard],
+    *,
+    newer_than: datetime | None,
+    retry_policy: RetryPolicy | None,
 ) -> tuple[int, list[str]]:
     """Reopen the failed and cancelled members of a group, and the dependents that ended because of them (S6.6).
 
@@ -39,6 +66,7 @@ async def reopen_group(
     Args:
         tx: takes the changes.
         group: the name of the group.
+        hazards: gets what the caller should warn of.
         newer_than: leaves out members that ended before this time.
         retry_policy: a new policy for the members; their own by default.
 
@@ -72,13 +100,27 @@ async def reopen_group(
     tasks = needed | await cascaded_from(tx, needed, without=without, with_confirmed=True)
     mark = len(tx.journal)
     reopened = await reopen_unblocked(tx, leaving_out(tasks, await search.among(tasks.values())))
-    await keep_trees_apart(tx, mark)
-    await rejoin_order(tx, mark)
+    await finish_retry(tx, mark)
+    for task in leaving_out(tasks, reopened).values():
+        has_children_at_work = task.children is not None and not reopened.isdisjoint(task.children.ids)
+        if has_children_at_work and task.deduplication_key is not None:
+            holders = await tx.key_holders(task.deduplication_key)
+            hazards += [
+                Hazard("without_key", task, holder)
+                for holder in holders[-1:]
+                if order_key(holder) > order_key(task)
+            ]
     return len(chosen.keys() & reopened), []
 
 
 async def replay_batch(
-    tx: Transaction, reason: DeadReason, so_far: ReplayResult, *, dependents: bool, after: StoredTask | None
+    tx: Transaction,
+    reason: DeadReason,
+    so_far: ReplayResult,
+    hazards: list[Hazard],
+    *,
+    dependents: bool,
+    after: StoredTask | None,
 ) -> tuple[ReplayResult, StoredTask | None]:
     """Reopen the next dead letters of a reason (S16.10); return the new totals and where the batch ended, or None."""
     search, size = OutdatedSearch(tx, lambda task: reason_of(task) is reason), 0
@@ -86,7 +128,7 @@ async def replay_batch(
         tasks, after = await tx.page(status_of(reason), REPLAY_BATCH, after)
         letters = [task for task in tasks if reason_of(task) is reason]
         outdated = await search.among(await within_reach(tx, letters, dependents=dependents))
-        so_far = await _replay(tx, letters, reason, so_far, dependents=dependents, outdated=outdated)
+        so_far = await _replay(tx, letters, reason, so_far, hazards, dependents=dependents, outdated=outdated)
         size += REPLAY_BATCH
         if after is None or size * _SEARCHED_PER_LETTER >= search.cost:
             return so_far, after
@@ -97,20 +139,23 @@ async def _replay(
     letters: Collection[StoredTask],
     reason: DeadReason,
     so_far: ReplayResult,
+    hazards: list[Hazard],
     *,
     dependents: bool,
     outdated: Mapping[str, str],
 ) -> ReplayResult:
     replayed, refused, refusals = so_far.replayed, so_far.refused, dict(so_far.refusals)
+    chosen = Chosen(outdated, lambda task, earlier: hazards.append(Hazard("outdates", task, earlier)))
     for task in letters:
         # An earlier one of the page may have reopened it as its dependent.
         if reason_of(tx.records.get(task.id) or task) is reason:
-            mark = len(tx.journal)
+            mark, known = len(tx.journal), len(hazards)
             try:
                 _check_current(task, outdated)
-                await reopen(tx, task.id, retry_policy=None, dependents=dependents, without=outdated)
+                await retry(tx, task.id, retry_policy=None, dependents=dependents, chosen=chosen)
             except (TaskStateError, CorruptRecordError) as error:
                 tx.undo(mark)
+                del hazards[known:]
                 refused += 1
                 if len(refusals) < MAX_REFUSALS:
                     refusals[task.id] = str(error)

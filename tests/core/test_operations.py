@@ -5,7 +5,7 @@ from itertools import pairwise
 import pytest
 
 from durable_queue import RetryPolicy, TaskFailure, TaskStateError, TaskStatus
-from durable_queue._core.reopening import reopen
+from durable_queue._core import reopening
 from tests.core.world import EARLIER, FAIL, NOW, RUN, World, new_transaction, record, stranded
 
 pytestmark = pytest.mark.medium
@@ -31,7 +31,7 @@ def cascaded(task_id, *depends_on, cause, **fields):
 def retry(world, task_id, *, dependents=True):
     """Decide and store; return the ids in the order of the write, which must be safe wherever it stops."""
     tx = new_transaction()
-    assert world.run(reopen(tx, task_id, retry_policy=None, dependents=dependents), tx) == task_id
+    assert world.run(reopening.retry(tx, task_id, retry_policy=None, dependents=dependents), tx) == task_id
     written = []
     for change in tx.changes():
         world.write_one(change)
@@ -44,7 +44,7 @@ def refused(world, task_id, *, dependents=True):
     """Return why a retry is refused; the stored records are as they were."""
     tx, before = new_transaction(), dict(world.stored)
     with pytest.raises(TaskStateError) as caught:
-        world.run(reopen(tx, task_id, retry_policy=None, dependents=dependents), tx)
+        world.run(reopening.retry(tx, task_id, retry_policy=None, dependents=dependents), tx)
     assert world.stored == before
     return str(caught.value)
 
@@ -142,7 +142,7 @@ def test_a_new_policy_is_for_the_task_and_not_for_its_dependents():
     """S6.3: `retry_policy` replaces that of the task asked for."""
     fixed = RetryPolicy.fixed(max_attempts=4, delay=NOW - EARLIER)
     world, tx = World(failed("p"), cascaded("c", "p", cause="p")), new_transaction()
-    world.run(reopen(tx, "p", retry_policy=fixed, dependents=True), tx)
+    world.run(reopening.retry(tx, "p", retry_policy=fixed, dependents=True), tx)
     world.write(tx)
     assert [world.stored[name].retry_policy for name in "pc"] == [fixed, RetryPolicy.none()]
 
@@ -174,7 +174,7 @@ def test_a_join_of_many_branches_is_judged_when_it_is_met_and_when_all_are_back(
         cascaded("join", *branches, *(["q"] if is_blocked else []), cause="p"),
     )
     tx = new_transaction()
-    world.run(reopen(tx, "p", retry_policy=None, dependents=True), tx)
+    world.run(reopening.retry(tx, "p", retry_policy=None, dependents=True), tx)
     world.write(tx)
 
     assert world.statuses()["join"] == ("cancelled" if is_blocked else "waiting")
@@ -195,7 +195,7 @@ def test_wide_joins_are_judged_in_slices(joins, width):
         new_transaction(),
     )
     world.stored.update({name: record(name, status=COMPLETED, attempts=1) for name in others})
-    world.run(reopen(tx, "p", retry_policy=None, dependents=True), tx)
+    world.run(reopening.retry(tx, "p", retry_policy=None, dependents=True), tx)
     world.write(tx)
 
     assert all(world.statuses()[name] == "waiting" for name in names)

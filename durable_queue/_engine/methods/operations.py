@@ -8,7 +8,7 @@ with the transaction, so that the next consumer goes on there after a crash. Nam
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -28,12 +28,13 @@ from durable_queue._core import (
     retrying_many,
     scheduling,
 )
+from durable_queue._core.retrying_many import Hazard
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller
-from durable_queue._engine.methods.operation_base import Operation, Query, Target
+from durable_queue._engine.methods.operation_base import Operation, Query, T, Target
 from durable_queue._engine.methods.situation import explain_here
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
@@ -129,14 +130,14 @@ class Retry(Operation[str]):
         return self.task_id
 
     async def decide(self, tx: Transaction) -> str:
-        rule = partial(reopening.reopen, without=set(self.without)) if self.keeps_time else reopening.retry
-        await rule(
+        await reopening.retry(
             tx,
             self.task_id,
             retry_policy=self.policy,
             dependents=self.dependents,
             causes=self.causes,
             fresh=self.fresh,
+            chosen=reopening.Chosen(set(self.without)) if self.keeps_time else None,
         )
         if self.fresh and tx.storage.has_steps:
             tx.forgotten += (self.task_id,)
@@ -145,6 +146,20 @@ class Retry(Operation[str]):
     def written(self, parts: Parts) -> None:
         if self.fresh:
             parts.slots.notify_cancelled(parts.slots.attempts)
+
+
+async def _retry_many(
+    target: Target, caller: Caller, rule: Callable[[Transaction, list[Hazard]], Awaitable[T]]
+) -> T:
+    """Make the transaction of a retry of many tasks, and warn of its hazards once it is stored."""
+    hazards: list[Hazard] = []
+
+    async def decide(tx: Transaction) -> T:
+        # A transaction is decided again after a conflict.
+        hazards.clear()
+        return await rule(tx, hazards)
+
+    return await caller.change(decide, lambda _: target.outdated_calls.warn_of(hazards))
 
 
 @attrs.define(repr=False, eq=False)
@@ -161,11 +176,11 @@ class RetryGroup(Operation[int]):
         if self.ending:
             with suppress(TaskNotFoundError):
                 await target.waits.paced(target.waits.wait_all(self.ending, None), self.ending)
-        return await super().run(target, caller)
+        return await _retry_many(target, caller, self._reopen)
 
-    async def decide(self, tx: Transaction) -> int | Operation[int]:
+    async def _reopen(self, tx: Transaction, hazards: list[Hazard]) -> int | Operation[int]:
         count, ending = await retrying_many.reopen_group(
-            tx, self.group, newer_than=self.since, retry_policy=self.policy
+            tx, self.group, hazards, newer_than=self.since, retry_policy=self.policy
         )
         return RetryGroup(self.group, self.since, self.policy, tuple(ending)) if ending else count
 
@@ -180,9 +195,12 @@ class Replay(Operation[ReplayResult]):
     so_far: ReplayResult
     after: StoredTask | None = None
 
-    async def decide(self, tx: Transaction) -> ReplayResult | Operation[ReplayResult]:
+    async def run(self, target: Target, caller: Caller) -> ReplayResult | Operation[ReplayResult]:
+        return await _retry_many(target, caller, self._reopen)
+
+    async def _reopen(self, tx: Transaction, hazards: list[Hazard]) -> ReplayResult | Operation[ReplayResult]:
         result, last = await retrying_many.replay_batch(
-            tx, self.reason, self.so_far, dependents=self.dependents, after=self.after
+            tx, self.reason, self.so_far, hazards, dependents=self.dependents, after=self.after
         )
         return result if last is None else Replay(self.reason, self.dependents, result, _cursor(last))
 

@@ -1,8 +1,9 @@
-"""Warns of a retry or a cancel after which old arguments of a replacing call will run (S6.17)."""
+"""Warns of a retry or a cancel after which old work will run after newer work, or beside it (S6.17)."""
 
 from __future__ import annotations
 
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 from durable_queue._core.outdated import OutdatedSearch
 from durable_queue._core.transaction import Transaction
@@ -12,12 +13,33 @@ from durable_queue._engine.notices import Notice, Notices, earlier_call_goes_on,
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
+if TYPE_CHECKING:
+    from durable_queue._core.retrying_many import Hazard
+
 _MOST_READS = 50_000
 """About how many records one search reads at most."""
 
 _CHEAP_READS = 200
 _REUSE_SECONDS = 60.0
 """How long a search that was not cheap serves further retries. Otherwise a loop of retries would be quadratic."""
+
+
+def _outdates(task_id: str, earlier_id: str) -> Notice:
+    return Notice(
+        "outdates",
+        f"replay retries a task of {{}} and skips an earlier failure with in_order: once task {task_id!r} has passed "
+        f"task {earlier_id!r}, that task cannot be retried; enqueue the current data instead, "
+        "and use retry_group for such tasks",
+    )
+
+
+def _lacks_key(parent_id: str, holder_id: str) -> Notice:
+    return Notice(
+        "lacks key",
+        f"retry_group runs the children of a task of {{}} again, but task {parent_id!r} itself is not retried, because "
+        f"the later task {holder_id!r} holds its deduplication key; the children may run beside that task. To keep "
+        f"them apart, cancel {parent_id!r}, and retry it when the later task has ended",
+    )
 
 
 class OutdatedCalls:
@@ -74,6 +96,11 @@ class OutdatedCalls:
             for earlier in (await tx.get_many(task.own_dependencies)).values():
                 if earlier.status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.PENDING):
                     self._warn(task, earlier_call_goes_on(earlier.id))
+
+    def warn_of(self, hazards: list[Hazard]) -> None:
+        """Warn of what a stored `replay` or `retry_group` has done."""
+        for kind, task, other in hazards:
+            self._warn(task, (_outdates if kind == "outdates" else _lacks_key)(task.id, other.id))
 
     def _warn(self, task: StoredTask, notice: Notice) -> None:
         self._notices.setdefault(task.type, Notices(task.type)).warn(notice)

@@ -3,8 +3,9 @@
 import pytest
 
 from durable_queue import DeadReason, TaskStateError
+from durable_queue._operator.change import Change
 from durable_queue.testing import advance
-from tests.engine.common import DAY, HOUR, atomic_only, statuses
+from tests.engine.common import DAY, FAIL, HOUR, atomic_only, statuses
 
 pytestmark = atomic_only
 
@@ -244,3 +245,42 @@ async def test_a_new_task_with_the_key_of_a_deleted_parent_does_not_adopt_its_ch
     assert await outbox.add(outbox.send_all.bind(["c"]), key="k", delay=HOUR) == parent
 
     await assert_refused(queue, queue.retry(child), "cannot be retried alone")
+
+
+async def test_a_replay_warns_once_if_it_passes_a_failure_of_another_reason(outbox, caplog):
+    """S6.17."""
+    outbox.failing = set("abc")
+    broken = await outbox.queue.enqueue(outbox.send.bind("a"))
+    first = await outbox.add("1", depends_on=[broken], on_dependency_failure=FAIL)
+    second, _ = await outbox.run("b", "c", failing="abc")
+    outbox.failing = {"a"}
+    caplog.clear()
+
+    result = await outbox.queue.replay(reason=DeadReason.ATTEMPTS)
+
+    assert (result.replayed, result.refused) == (3, 0)
+    [warning] = [text for text in caplog.messages if text.startswith("replay")]
+    assert f"once task {second!r} has passed task {first!r}" in warning
+    assert "retry_group" in warning
+    assert (await outbox.sent()).replace("a", "") == "bcbc"
+
+
+async def test_a_replay_of_all_failures_of_a_group_does_not_warn(outbox, caplog):
+    """S6.17: a failure that was passed before does not count either."""
+    await outbox.run(*"abcd", failing="acd")
+    caplog.clear()
+
+    await outbox.queue.replay(reason=DeadReason.ATTEMPTS)
+
+    assert (await outbox.sent(), caplog.messages) == ("abcdcd", [])
+
+
+async def test_the_request_for_a_chosen_task_is_refused_like_its_dry_run(outbox):
+    """S32.5."""
+    _, second = await outbox.run("a", "b", failing="ab")
+    change = Change("retry", keeps_time=True, without=frozenset({"an outdated task"}))
+
+    for target in (outbox.queue.preview(), outbox.queue):
+        await assert_refused(
+            outbox.queue, change.make(target, second), "would outdate an earlier failed task"
+        )
