@@ -5,11 +5,11 @@ from collections import defaultdict
 
 import pytest
 
-from durable_queue import TaskStatus, task
+from durable_queue import TaskStateError, TaskStatus, task
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import change_many
 from durable_queue._operator.selection import Selection
-from tests.engine.common import atomic_only
+from tests.engine.common import atomic_only, statuses
 from tests.helpers.settling import settle
 
 pytestmark = atomic_only
@@ -33,7 +33,7 @@ class Backups:
         async def back_up(version: str) -> list[None]:
             return [copy.bind(version).options(delay=1).output for _ in range(2)]
 
-        self._back_up = back_up
+        self.back_up = back_up
         self.queue = make_queue(tasks=[copy, back_up], max_concurrent_tasks=8)
 
     async def let_fail(self, clock, versions, *, as_successors):
@@ -43,7 +43,7 @@ class Backups:
         for version in versions:
             if not as_successors:
                 await self._let_children_fail(clock)
-            ids.append(await self.queue.enqueue(self._back_up.bind(version), **options))
+            ids.append(await self.queue.enqueue(self.back_up.bind(version), **options))
             if as_successors and ids[1:]:
                 await self._let_children_fail(clock)
             await self.queue.drain()
@@ -89,15 +89,15 @@ async def test_separate_retries_of_two_parents_take_turns(backups, clock):
     assert await backups.turns() == ["aa", "bb"]
 
 
-@pytest.mark.parametrize(("as_successors", "turns"), [(True, ["aa", "bb"]), (False, ["aa", "b"])])
-async def test_the_children_that_an_operator_retries_take_turns(backups, clock, as_successors, turns):
-    """S23.6: the retry of the last child is refused if it would reopen a parent that cannot have the key."""
+@pytest.mark.parametrize("as_successors", [True, False])
+async def test_the_children_that_an_operator_retries_take_turns(backups, clock, as_successors):
+    """S23.6."""
     await backups.let_fail(clock, "ab", as_successors=as_successors)
     [newest] = await backups.queue.get_tasks(newest_first=True, limit=1)
 
     await change_many(backups.queue, Change("retry"), Selection(TaskStatus.FAILED, "copy"), newest)
 
-    assert await backups.turns() == turns
+    assert await backups.turns() == ["aa", "bb"]
 
 
 @pytest.mark.parametrize("as_successors", [True, False])
@@ -110,3 +110,38 @@ async def test_children_wait_for_the_handlers_of_a_cancelled_predecessor(backups
     await backups.queue.cancel(first)
 
     assert await backups.turns() == ["aa", "bb"]
+
+
+@pytest.mark.parametrize("way", ["retry_group", "retry"])
+async def test_the_later_parent_becomes_a_successor_and_keeps_the_key(backups, clock, way, caplog):
+    """S23.6: so a new call cannot start beside its children."""
+    ids = await backups.let_fail(clock, "ab", as_successors=False)
+    caplog.clear()
+    if way == "retry_group":
+        assert await backups.queue.retry_group("backups") == 6
+    for task_id in ids if way == "retry" else ():
+        await backups.queue.retry(task_id)
+    backups.may_end["a"].set()
+    await settle()
+
+    assert backups.running == ["b", "b"]
+    assert await backups.queue.enqueue(backups.back_up.bind("b"), deduplication_key="backup") == ids[1]
+
+    assert await backups.turns() == ["bb"]
+    assert await statuses(backups.queue, ids) == ["completed", "completed"]
+    assert caplog.messages == []
+
+
+async def test_a_parent_does_not_become_the_successor_of_a_later_task(backups, clock, caplog):
+    """S6.3, S6.17: `retry_group` runs its children all the same, and says so."""
+    [old] = await backups.let_fail(clock, "a", as_successors=False)
+    new = await backups.queue.enqueue(backups.back_up.bind("b"), deduplication_key="backup", delay=3600)
+    caplog.clear()
+
+    with pytest.raises(TaskStateError, match="holds its deduplication key"):
+        await backups.queue.retry(old)
+    assert await backups.queue.retry_group("backups") == 2
+
+    assert await backups.turns() == ["aa"]
+    [warning] = caplog.messages
+    assert f"task {old!r} itself is not retried, because the later task {new!r} holds" in warning

@@ -37,6 +37,12 @@ BETWEEN = (
 
 RETRIES = ("retry group", "retry group", "replay", "retry", "repair upwards", "cancel")
 
+DISTURBANCES = (
+    *("cancel leaf", "raise", "retry causes") * 3,
+    *("return", "retry leaf", "repair upwards", "retry group", "hand off", "report", "postpone", "wait"),
+    *("cancel running", "interrupt leaf", "release", "standby", "crash", "stop"),
+)
+
 OPENINGS = (
     (),
     ("now", "defer", "now", "later", "start now", "gate"),
@@ -109,6 +115,36 @@ def story_of_retries(seed: int, length: int) -> list[Event]:
             events += map(Event, dice.choices(("raise", "return", "cancel group"), (5, 1, 2), k=4))
         for what in dice.choices(RETRIES, k=3):
             events.append(Event(what, dice.choice((0, 4)), way=dice.choice((None, None, ELSEWHERE))))
+    return events
+
+
+def story_of_one_key(seed: int, length: int) -> list[Event]:
+    """Return a story in which a retry lines up failed tasks of one key, and that line is then disturbed."""
+    dice = Random(f"one key {seed}")
+    node = Node(name="call", type="function", deduplication_key="d1", group="g1", deduplicate_running=False)
+
+    def event(what: str, which: int = 0, growth: Growth | None = None) -> Event:
+        fault = Fault(dice.randint(1, 2), after_commit=dice.random() < 0.5)
+        # No clause says which task holds the key while the line is split.
+        what = f"if in line, {what}" if what.startswith(("enqueue", "retry", "repair")) else what
+        return Event(what, which, growth, dice.choices((None, ELSEWHERE, fault), (6, 3, 1))[0])
+
+    def newcomer() -> Event:
+        """Enqueue one more task of the key, which may name an earlier one and may take an output."""
+        growth = _neighbours("with input", node) if dice.random() < 0.6 else Growth([node], ("call",))
+        first = attrs.evolve(growth.nodes[0], is_turn_beside=dice.random() < 0.5)
+        growth = growth._replace(nodes=[first, *growth.nodes[1:]], behind=dice.choice((None, *range(5))))
+        return event("enqueue", growth=growth)
+
+    count = dice.randint(3, 4)
+    events = [Event("enqueue", growth=Growth([node], ("call",))), Event("raise")] * count
+    events += [
+        Event("enqueue", growth=Growth([Node(name="report")], ("report",), behind=tuple(range(count))))
+    ]
+    events += [event("retry causes")]
+    while len(events) < length:
+        is_new = dice.random() < 0.15
+        events.append(newcomer() if is_new else event(dice.choice(DISTURBANCES), dice.randrange(4)))
     return events
 
 

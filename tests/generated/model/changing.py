@@ -39,17 +39,13 @@ class ChangingOracle(Oracle):
             # The queue that has the lock gives the number.
             new.is_from_elsewhere = is_stopped
             if holder:
-                new.status, new.follows = "waiting", holder.id
+                new.status, new.follows = "waiting", frozenset(older)
                 new.wait_behind(older)
             holder = new
         holder.is_replacing = True
         if max_delay is not None and holder.due is not None:
             holder.due = min(holder.due, holder.place[0] + max_delay)
         return holder.id
-
-    def holders(self, key: str) -> list[Item]:
-        """Return the active tasks of a key."""
-        return [item for item in self.items.values() if item.is_active and item.node.deduplication_key == key]
 
     def _rewrite(self, item: Item, node: Node) -> None:
         others = [self.items[one] for one in set(item.dependencies) - item.behind if one in self.items]

@@ -1,7 +1,7 @@
 """The law of ``replace=True``, judged without an oracle: from what callers were told and what handlers saw.
 
 1. The arguments of the last acknowledged call are the last to run. Only a cancel or an expiry drops that task.
-2. Two tasks of one key never run at once.
+2. The functions of two tasks with one key never run at once, whichever queue has called them. This holds for any call.
 3. A task that has been claimed never gets other arguments.
 
 Arguments are told apart by their secret, which ends in the number of the call. Of a listed task only the key and the
@@ -20,7 +20,6 @@ DROPS = ("TaskCancelledError", "TaskExpiredError")
 class _Start(NamedTuple):
     task_id: str
     secret: str
-    beside: tuple[str, ...]
 
 
 class Witness:
@@ -34,7 +33,9 @@ class Witness:
         self._seen: dict[str, str] = {}
         self._last_run: dict[str, str] = {}
         self._listed: dict[str, StoredTask] = {}
-        self._at_work: list[str] = []
+        self._at_work: list[tuple[str, str | None]] = []
+        """The id and the key that each running function was called with."""
+        self._overlaps: list[str] = []
         self._starts: list[_Start] = []
 
     def hear(self, key: str, secret: str, answer: str) -> None:
@@ -48,17 +49,22 @@ class Witness:
             self._owed[key], self._told[answer] = answer, {secret}
 
     @contextmanager
-    def watching(self, task_id: str, secret: str) -> Iterator[None]:
+    def watching(self, task_id: str, key: str | None, secret: str) -> Iterator[None]:
         """Enclose a handler."""
-        self._starts.append(_Start(task_id, secret, tuple(self._at_work)))
-        self._at_work.append(task_id)
+        self._starts.append(_Start(task_id, secret))
+        # An error that was raised here would only fail the task.
+        self._overlaps += [
+            f"{task_id} starts beside {one}" for one, its_key in self._at_work if key and key == its_key
+        ]
+        self._at_work.append((task_id, key))
         try:
             yield
         finally:
-            self._at_work.remove(task_id)
+            self._at_work.remove((task_id, key))
 
     def judge(self, records: Sequence[StoredTask]) -> None:
         """Take the list of all tasks while the queue rests, and judge what has happened since the last."""
+        assert not self._overlaps, f"two functions of one key overlap: {self._overlaps}"
         listed = {task.id: task for task in records if task.deduplication_key}
         self._notice_other_calls(listed)
         self._listed = listed
@@ -66,8 +72,6 @@ class Witness:
         for start in starts:
             if start.task_id in listed:
                 self._judge_start(start)
-        running = [task.deduplication_key for task in listed.values() if task.status is TaskStatus.RUNNING]
-        assert len(running) == len(set(running)), f"two tasks of one key are running, among {running}"
         for key, task_id in list(self._owed.items()):
             assert task_id in listed, f"{task_id} has the last call, and is gone"
             if listed[task_id].status.is_terminal:
@@ -93,10 +97,8 @@ class Witness:
                     self._last_run[task.deduplication_key] = task.id
 
     def _judge_start(self, start: _Start) -> None:
-        task_id, secret, beside = start
+        task_id, secret = start
         key = self._listed[task_id].deduplication_key
-        others = [one for one in beside if one in self._listed and self._listed[one].deduplication_key == key]
-        assert not others, f"{task_id} starts while {others} with the same key is at work"
         assert self._seen.setdefault(task_id, secret) == secret, f"{task_id} starts with other arguments"
         assert secret in self._told.get(task_id, {secret}), f"{task_id} starts with an earlier call, {secret}"
         self._last_run[key] = task_id

@@ -43,10 +43,9 @@ class Item:
         later: those that the queue has added since.
         turn: the dependencies that it has from its user.
         has_turn_time: whether `due` is from its user.
-        behind: the other dependencies that the queue has added.
-        follows: the holder of its key that it was stored behind.
+        behind: the other dependencies that only have to end first: the queue has added them, or they held its key.
+        follows: the active tasks of its key that it was stored behind, or that its caller has named.
         outlasts: the tasks of its tree that it waits for before it ends.
-        excused: the dependencies with its own key that stopped blocking it when it had outlasted its tree.
         held_with_owner: whether its hold is not its own.
         held_spawns: what it has spawned while it was held.
         tolerated: those of them whose failure gives a default.
@@ -95,9 +94,8 @@ class Item:
     turn: frozenset[str] = frozenset()
     has_turn_time: bool = False
     behind: frozenset[str] = frozenset()
-    follows: str | None = None
+    follows: frozenset[str] = frozenset()
     outlasts: frozenset[str] = frozenset()
-    excused: frozenset[str] = frozenset()
     held_with_owner: bool = False
     held_spawns: frozenset[str] = frozenset()
     tolerated: frozenset[str] = frozenset()
@@ -311,7 +309,6 @@ class Oracle:
                 is_input=name not in first,
                 is_input_of_root=name not in first and parents[name] is None,
                 inherits_group=node.group is not None and plan.nodes[name].group is None,
-                follows=follows.get(name),
                 held=held,
                 held_with_owner=held,
                 dependencies=dependencies,
@@ -322,8 +319,14 @@ class Oracle:
                 due=None if node.delay is None else self.now + node.delay,
                 expires=None if node.expires_in is None else self.now + node.expires_in,
             )
-            if name in follows and self._keeps_children:
-                new[task_id].wait_behind([follows[name]])
+            holders = {one.id for one in self.holders(node.deduplication_key)}.intersection(named)
+            new[task_id].follows = frozenset(holders | {follows.get(name)} - {None})
+            if self._keeps_children:
+                new[task_id].wait_behind([follows[name]] if name in follows else [])
+                if node.policy != "run":
+                    # S2.10: a holder that the caller has named only has to end, too.
+                    new[task_id].behind |= holders
+                    new[task_id].tolerated |= holders
             elif name in follows:
                 new[task_id].dependencies = tuple(dict.fromkeys([*dependencies, follows[name]]))
         if _has_ring({item.id: item.depends_on for item in new.values()}):
@@ -371,13 +374,10 @@ class Oracle:
         """S23.13: each input waits for the turn of its first user."""
 
         def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...], tuple[str, ...]]:
-            behind = (item.follows,) if item.follows and self._keeps_children else ()
+            behind = tuple(sorted(item.behind))
             if item.id in asked and item.node.is_turn_beside and item.inputs:
-                return (
-                    item.due,
-                    tuple(dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)),
-                    behind,
-                )
+                named = dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)
+                return item.due, tuple(one for one in named if one not in behind), behind
             return None, (), behind
 
         turns = {item.id: own_turn(item) for item in new.values()}
@@ -638,7 +638,7 @@ class Oracle:
         going, needed = list(filter(counts, going)), set()
         for item in going:
             for one in self._needs(item) & tree.keys() - needed:
-                if tree[one].is_active and one != item.follows:
+                if tree[one].is_active and not self._is_successor(item, one):
                     needed.add(one)
                     going += [] if one in named else [tree[one]]
         reached = [item for item in tree.values() if item.id in named or item.id not in needed]
@@ -1275,10 +1275,6 @@ class Oracle:
             item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
             if any(self._state(one) in ACTIVE for one in item.outlasts):
                 continue
-            if item.outlasts:
-                key = item.node.deduplication_key
-                same_key = (one.id for one in self.items.values() if one.node.deduplication_key == key)
-                item.excused = frozenset(same_key).intersection(item.depends_on)
             item.outlasts = frozenset()
             verdict = self._verdict(item)
             if verdict != "waits" and item in self._overdue():
@@ -1303,12 +1299,18 @@ class Oracle:
 
     def _outlast(self, item: Item) -> bool:
         """S23.4."""
-        others = [one for one in item.depends_on if one != item.follows]
+        others = [one for one in item.depends_on if not self._is_successor(item, one)]
         has_failure = any(self._state(one) in (None, *REOPENABLE) for one in others)
         if item.node.deduplication_key and self._keeps_children and has_failure:
             item.outlasts = frozenset(one.id for one in self._below([item]) if one.is_active)
             item.wait_behind(sorted(item.outlasts))
         return bool(item.outlasts)
+
+    def _is_successor(self, item: Item, other: str) -> bool:
+        """S2.10: whether a task only comes after a dependency that has its key."""
+        key = item.node.deduplication_key
+        has_key = key is not None and other in self.items and self.items[other].node.deduplication_key == key
+        return has_key and other in item.tolerated | item.follows
 
     def _roots_of(self, item: Item) -> frozenset[str]:
         return frozenset().union(
@@ -1342,7 +1344,7 @@ class Oracle:
             one for one in item.outputs if self._state(one) == "cancelled" and self.items[one].can_resume
         }
         if item.is_active or item.has_started or item.reason != "DependencyFailedError":
-            ended -= {item.follows, *item.excused}
+            ended = {one for one in ended if not self._is_successor(item, one)}
         return ended | (must_exist - self.items.keys())
 
     def _needs(self, item: Item) -> set[str]:
@@ -1403,16 +1405,17 @@ class Oracle:
         return own if is_tied else None
 
     def _lets_another_go_first(self, item: Item) -> bool:
-        """S4.10, S7.18, S18.3."""
-        running = [self.items[one] for one in self.running]
+        """S2.22, S4.10, S7.18, S18.3."""
+        running, key = [self.items[one] for one in self.running], item.node.deduplication_key
+        if key and any(one.node.deduplication_key == key for one in running):
+            return True
         if _is_last_run(item, item.attempts + 1) and any(_is_last_run(one, one.attempts) for one in running):
             return True
         if item.every and item.node.type in ("single", "limited"):
             runs = [one for one in self.items.values() if one.is_run and one.node.name == item.node.name]
             return any(one.status == "retryScheduled" and not one.held for one in runs)
-        if item.node.policy != "run":
-            return False
-        own = [self.items[one] for one in set(item.depends_on) - item.turn - item.behind if one in self.items]
+        ids = set(item.depends_on) - item.turn - item.behind - item.needed
+        own = [self.items[one] for one in ids if one in self.items]
         failed = [one for one in own if one.status in REOPENABLE]
         failed += self._below(
             failed,
@@ -1533,7 +1536,14 @@ class Oracle:
             if item.id in one_tree and holder in one_tree and self._keeps_children:
                 predecessor = self.items[holder]
             elif holder not in item.behind and not (holder in item.depends_on and may_follow):
-                raise RefusedError("TaskStateError")
+                # S23.6: a parent becomes the successor of an earlier task.
+                first = self.items[holder]
+                is_earlier = first.place < item.place and all(
+                    one is not item for one in self._needed_by([first])
+                )
+                if not (item.children and is_earlier):
+                    raise RefusedError("TaskStateError")
+                item.wait_behind([holder])
         self._resume(self._resumable(item))
         if self._blockers(item):
             raise RefusedError("TaskStateError")
@@ -1555,15 +1565,12 @@ class Oracle:
                     one.wait_behind([predecessor.id])
                     one.status = "waiting"
             item.wait_behind([predecessor.id])
-            item.follows = predecessor.id
         if self._verdict(item) == "released":
             self._release(item)
 
     def _holder(self, key: str, *, may_settle: bool = True) -> str | None:
         """S2.3, S8.3: a holder that is past its time holds nothing; the consumer settles it to free the key."""
-        active = [
-            item for item in self.items.values() if item.node.deduplication_key == key and item.is_active
-        ]
+        active = self.holders(key)
         while active:
             ends = [one for one in active if not any(one.id in other.depends_on for other in active)]
             # Another queue may have given the key to a new task, because it could not end the overdue one.
@@ -1575,6 +1582,21 @@ class Oracle:
                 self._expire([last])
                 self._cancel_inputs_of_expired()
         return None
+
+    def holders(self, key: str | None) -> list[Item]:
+        """Return the active tasks of a key."""
+        return [
+            item
+            for item in self.items.values()
+            if key and item.node.deduplication_key == key and item.is_active
+        ]
+
+    def has_split_line(self, key: str) -> bool:
+        """S2.22: whether the active tasks of a key are not in one line, so that any may count as its holder."""
+        active = self.holders(key)
+        firsts = [item for item in active if not any(other.id in item.depends_on for other in active)]
+        lasts = [item for item in active if not any(item.id in other.depends_on for other in active)]
+        return len(firsts) > 1 or len(lasts) > 1
 
     def _known(self, task_id: str) -> Item:
         if task_id not in self.items:

@@ -556,7 +556,7 @@ class Side:
             "enclosed": _enclosed.get(),
         }
         try:
-            with self.witness.watching(context.task_id, secret):
+            with self.witness.watching(context.task_id, context.deduplication_key, secret):
                 while callable(order := await orders.get()):
                     await order(context)
         finally:

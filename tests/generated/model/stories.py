@@ -31,13 +31,13 @@ class Growth(NamedTuple):
         nodes: calls, each of which may take the outputs of later ones, and perhaps a class task.
         asked: the names of those that are enqueued or spawned.
         returned: the outputs that a handler returns.
-        behind: a stored task on which the first node depends.
+        behind: a stored task on which the first node depends, or several.
     """
 
     nodes: list[Node]
     asked: tuple[str, ...]
     returned: tuple[Use, ...] = ()
-    behind: int | None = None
+    behind: int | tuple[int, ...] | None = None
 
 
 class Event(NamedTuple):
@@ -46,6 +46,7 @@ class Event(NamedTuple):
     Attributes:
         what: enqueue, together, defer, change, change while stopped,
             or one of `ENDS`, `REMEDIES` and `changes.BETWEEN`.
+            After "if in line, ", the event is left out unless the active tasks of the key "d1" are in one line.
         which: chooses the task.
         change: a `Call` or a `Move` of `changes`.
     """

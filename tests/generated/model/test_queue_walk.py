@@ -10,7 +10,7 @@ import pytest
 from durable_queue import DurableQueue
 from durable_queue.storage import WriteConflictError
 from tests.generated.model import cases
-from tests.generated.model.changes import Call, Move, story_of_changes, story_of_retries
+from tests.generated.model.changes import Call, Move, story_of_changes, story_of_one_key, story_of_retries
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.plans import Node, Use
 from tests.generated.model.sides import ELSEWHERE, Fault
@@ -53,8 +53,26 @@ def test_those_stories_notice_a_queue_that_lacks_either_rule(rule):
         tell_stories(range(1, 9), draw=story_of_retries)
 
 
-def test_a_failed_dependency_with_the_same_key_does_not_block_a_task_that_has_outlasted_its_tree():
-    """S23.4."""
+def test_the_functions_of_one_key_never_overlap():
+    """S2.10, S2.22: also when a second queue makes the calls, or takes over."""
+    tell_stories(range(1, 9), draw=story_of_one_key)
+
+
+def test_the_calls_alone_show_a_queue_that_starts_two_tasks_of_one_key():
+    lacks_rule = patch("durable_queue._core.precedence.Precedence._running_with_key_of", return_value=None)
+    node = Node(name="call", type="function", deduplication_key="d1")
+    events = [Event("enqueue", growth=Growth([node], ("call",))), Event("raise")] * 3
+    events += [Event("enqueue", growth=Growth([Node(name="report")], ("report",), behind=(2, 1, 0)))]
+    events += [Event("retry causes"), Event("cancel leaf", which=2, way=ELSEWHERE)]
+
+    # This number gives the queue three slots, and the walk all three storages.
+    tell_stories([5], draw=lambda number, length: events)
+    with lacks_rule, pytest.raises(AssertionError, match="two functions of one key overlap"):
+        tell_stories([5], draw=lambda number, length: events)
+
+
+def test_a_failed_dependency_with_the_same_key_blocks_a_task_that_has_outlasted_its_tree():
+    """S2.10, S23.4."""
     tell_stories([838455], draw=story_of_retries)
 
 

@@ -234,6 +234,10 @@ class QueueWalk(RuleBasedStateMachine):
         self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
     ) -> None:
         running, fault = self.sides["memory"].oracle.running, None if way == ELSEWHERE else way
+        if what.startswith("if in line, "):
+            if any(side.oracle.has_split_line("d1") for side in self.sides.values()):
+                return
+            what = what.removeprefix("if in line, ")
         self.cases.note_event(what)
         if what == "change while stopped":
             way = ELSEWHERE if isinstance(change, Call) else KEYLESS
@@ -815,10 +819,8 @@ class QueueWalk(RuleBasedStateMachine):
 
     def _nodes_of(self, growth: Growth) -> list[Node]:
         first, *others = growth.nodes
-        return [
-            attrs.evolve(first, depends_on=() if growth.behind is None else (self._pick(growth.behind),)),
-            *others,
-        ]
+        behind = (growth.behind,) if isinstance(growth.behind, int) else growth.behind or ()
+        return [attrs.evolve(first, depends_on=tuple(dict.fromkeys(map(self._pick, behind)))), *others]
 
     def _call(
         self,
