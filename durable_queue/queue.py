@@ -96,7 +96,7 @@ from durable_queue.events import QueueEvent
 from durable_queue.functions import TaskFunction
 from durable_queue.gates import ManualGate
 from durable_queue.graph import TaskGraph, graph_nodes
-from durable_queue.health import Consumer, ProgressReport, QueueHealth
+from durable_queue.health import Consumer, ProgressReport, QueueHealth, StatusCounts
 from durable_queue.health import DrainResult as DrainResult
 from durable_queue.health import RunState as RunState
 from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
@@ -1001,7 +1001,7 @@ class DurableQueue:
         with without_our_frames:
             return completions_of(self._engine, task_ids, timeout).each(self._open_own_storage)
 
-    async def wait_group(self, group: str, *, timeout: Duration | None = None) -> dict[Any, int]:
+    async def wait_group(self, group: str, *, timeout: Duration | None = None) -> StatusCounts:
         """Wait until every task of a group has ended, including tasks that join the group during the wait.
 
         Args:
@@ -1009,7 +1009,7 @@ class DurableQueue:
             timeout: how long to wait at most. By default there is no limit.
 
         Returns:
-            How many tasks of the group have each status. Every status is a key.
+            A dict of how many tasks of the group have each status, like that of `counts`.
 
         Raises:
             Exception: any error of `wait`.
@@ -1600,8 +1600,8 @@ class DurableQueue:
         self._engine.binding.bind()
         return await self._engine.queries.records_of(self._engine.storage.get_dependent_ids([task_id]), limit)
 
-    async def counts(self, *, group: str | None = None, tree: str | None = None) -> dict[Any, int]:
-        """Return how many tasks have each status. Every `TaskStatus` is a key, and ``counts["failed"]`` works too.
+    async def counts(self, *, group: str | None = None, tree: str | None = None) -> StatusCounts:
+        """Return a dict of how many tasks have each `TaskStatus`. Each is a key, and ``counts["failed"]`` works too.
 
         Args:
             group: counts only the tasks of this group.

@@ -327,3 +327,17 @@ def django_tasks(blocking: BlockingQueue, welcome: DjangoTask) -> None:
     blocking.get_tasks(type=welcome)
     blocking.add_concurrency_limit("mail", 1, types=[welcome])
     blocking.get_tasks(type=Mail("ada"))  # error
+
+
+async def counts(queue: DurableQueue, blocking: BlockingQueue) -> tuple[TaskStatus, int]:
+    found = await queue.counts()
+    by_status: dict[TaskStatus, int] = found
+    by_word: dict[str, int] = blocking.counts()
+    for status in found:
+        print(status.is_termnal)  # error
+    for status, number in blocking.wait_group("import").items():
+        print(status.is_termnal, number)  # error
+    failed = found["failed"] + found.get("failed", 0) + found[TaskStatus.FAILED] + by_word["failed"]
+    most_frequent = max(found, key=lambda status: found[status])
+    found = by_status
+    return most_frequent, failed
