@@ -71,7 +71,7 @@ from durable_queue._options.enqueue import (
     wants_to_replace,
 )
 from durable_queue._options.register import FIRST_VERSION
-from durable_queue._own_storage import OwnStorage
+from durable_queue._own_storage import OpeningBoundary, OwnStorage
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -1415,7 +1415,10 @@ class DurableQueue:
         """Return a `Preview` for dry runs. Its methods, such as ``cancel``, tell what they would change."""
         from durable_queue.preview import Preview
 
-        return Preview(self._engine.storage, self._engine.clock.now())
+        storage = self._engine.storage
+        if self._own_storage is not None and not (self._own_storage.is_open or self.is_closed):
+            storage = OpeningBoundary(storage.inner, self._open_own_storage)
+        return Preview(storage, self._engine.clock.now())
 
     # Hand-offs
 

@@ -159,3 +159,16 @@ async def test_right_programs_get_no_reminder(file, monkeypatch, caplog, case):
         await queue.enqueue(double.bind(2), delay=delay)
         await end_of_reminder(queue)
     assert caplog.messages == []
+
+
+async def test_the_first_call_of_a_preview_opens_the_storage(tmp_path):
+    """S6.10."""
+    async with DurableQueue(tmp_path / "queue.db", tasks=[double], start=False) as earlier:
+        task_id = await earlier.enqueue(double.bind(1))
+    queue = DurableQueue(tmp_path / "queue.db")
+
+    try:
+        assert await queue.preview().cancel(task_id)
+        assert (await queue.get_task(task_id)).status == "pending"
+    finally:
+        await queue.close()
