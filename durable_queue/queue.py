@@ -23,7 +23,7 @@ from collections.abc import (
 from datetime import UTC, datetime, timedelta
 from functools import partial, wraps
 from types import ModuleType, TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, cast, overload
 
 import cattrs
 
@@ -78,6 +78,7 @@ from durable_queue._util.checks import (
     check_delay,
     check_function,
     check_id_or_group,
+    check_keywords,
     check_kind,
     check_name,
     check_optional_delay,
@@ -118,6 +119,7 @@ _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound=QueueEvent)
 _T = TypeVar("_T")
 _Class = TypeVar("_Class", bound=type)
+_Init = TypeVar("_Init", bound=Callable[..., None])
 _Kind: TypeAlias = str | type | TaskFunction[..., Any, Any] | DjangoTask
 
 MAX_SLOTS = 1_000_000
@@ -133,9 +135,14 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
     """Have each public coroutine method open the queue's own storage, and raise its errors without our frames."""
 
     def guarded(method: Callable[..., Awaitable[Any]], *, opens: bool) -> Callable[..., Awaitable[Any]]:
+        # The other methods that store tasks take ``**options``, and check the names themselves.
+        checks_keywords = method.__name__ in ("enqueue_graph", "schedule")
+
         @wraps(method)
         async def guard(self: DurableQueue, *args: Any, **options: Any) -> Any:
             try:
+                if checks_keywords:
+                    check_keywords(options, method)
                 if self._own_storage is not None and opens:
                     await self._open_own_storage()
                 return await method(self, *args, **options)
@@ -149,6 +156,19 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
         if not name.startswith("_") and inspect.iscoroutinefunction(method):
             setattr(kind, name, guarded(method, opens=name not in ("start", "stop", "close")))
     return kind
+
+
+def _noting_keywords(init: _Init) -> _Init:
+    """Have the constructor check the names of its keywords, and note them: a default looks like a given value."""
+
+    @wraps(init)
+    def noting(self: DurableQueue, *args: Any, **options: Any) -> None:
+        with without_our_frames:
+            check_keywords(options, init)
+        self._given_keywords = frozenset(options)
+        init(self, *args, **options)
+
+    return cast(_Init, noting)
 
 
 @_guard_public_coroutines
@@ -223,7 +243,9 @@ class DurableQueue:
     """
 
     _own_storage: OwnStorage | None = None
+    _given_keywords: frozenset[str] = frozenset()
 
+    @_noting_keywords
     def __init__(
         self,
         storage: QueueStorage | str | os.PathLike[str],

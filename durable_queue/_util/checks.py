@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import inspect
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -81,9 +81,26 @@ def check_kind(value: object, kind: type | tuple[type, ...], what: str, expected
 def check_option_names(options: Mapping[str, Any], allowed: type) -> None:
     """Raise TypeError for an option that is not a key of a TypedDict."""
     if unknown := options.keys() - allowed.__annotations__.keys():
-        raise TypeError(
-            f"unexpected option {min(unknown)!r}; known are {', '.join(sorted(allowed.__annotations__))}"
-        )
+        raise _unknown_option("unexpected option", unknown, allowed.__annotations__)
+
+
+def check_keywords(given: Iterable[str], function: Callable[..., Any]) -> None:
+    """Raise TypeError for a keyword that a method has no parameter for. Unlike Python, say where it belongs."""
+    code = function.__code__
+    names = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
+    check_known(given, names, function.__qualname__)
+
+
+def check_known(given: Iterable[str], known: Collection[str], call: str) -> None:
+    """Raise TypeError for a keyword of the function `call` that is not known."""
+    if unknown := set(given).difference(known):
+        raise _unknown_option(f"{call}() got an unexpected keyword argument", unknown, known)
+
+
+def _unknown_option(beginning: str, unknown: Iterable[str], known: Iterable[str]) -> TypeError:
+    from durable_queue._util.option_homes import about_unknown  # noqa: PLC0415 - only a mistake needs it
+
+    return TypeError(f"{beginning} {about_unknown(min(unknown), known)}")
 
 
 def check_choice(task_id: str | None, other: object, name: str) -> None:

@@ -210,7 +210,8 @@ class Messages:
                 f"this storage has an unfinished run of another list of calls, begun at {_began(root)}{where}. "
                 f"Beginning anew would forget {kept}. Finish that run with its list as it was, pass fresh=True to "
                 "give it up, or use another file. To get past a call that always fails, let its function catch the "
-                "error. A changed list keeps only the results of calls that have completed with cache or cache_by"
+                "error, or pass fresh=True with only the calls that have not completed. "
+                "A changed list keeps only the results of calls that have completed with cache or cache_by"
             )
         call = self.call(root, StoredRun((), self.registry))
         return QueueStateError(

@@ -8,6 +8,7 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, ValuesView
 from contextlib import suppress
 from functools import partial
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._operator.display import visible
-from durable_queue._util.checks import check_kind
+from durable_queue._util.checks import check_kind, check_known
 from durable_queue.calls import Call, Output, declaration_of
 from durable_queue.errors import (
     QueueClosedError,
@@ -121,6 +122,9 @@ def _check_options(fresh: object, progress: object, options: Mapping[str, Any]) 
     for name, reason in _REFUSED_OPTIONS.items():
         if options.get(name) is not None and options[name] is not False:
             raise TypeError(f"run takes no {name}, because {reason}")
+    if given := options.keys() - _REFUSED_OPTIONS.keys():
+        of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
+        check_known(given, {"fresh", "progress", *of_queue}, "run")
 
 
 class Session:

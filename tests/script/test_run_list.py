@@ -192,7 +192,7 @@ def test_calls_that_differ_only_in_an_option_keep_their_results_in_another_order
         return [tenant.bind().options(**{option: value}) for value in values]
 
     fail(for_each("abc"), store := MemoryQueueStorage(), "a", tasks=[tenant])
-    with pytest.raises(QueueStateError, match="another list"):
+    with pytest.raises(QueueStateError, match=r"another list.* only the calls that have not completed"):
         run(for_each("zbc"), store, tasks=[tenant])
     assert run(for_each("cab"), store, tasks=[tenant]) == ["C", "A", "B"]
 

@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeAlias, TypeVar, cast, get_origin
 import durable_queue.functions  # noqa: F401 - before its module, or two threads that import could deadlock
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._options.register import RegisterOptions as RegisterOptions
-from durable_queue._util.checks import check_kind
+from durable_queue._util.checks import check_keywords, check_kind
 from durable_queue._util.frames import without_our_frames
 from durable_queue.calls import Declaration, declaration_of
 from durable_queue.functions._methods import BoundTaskMethod
@@ -86,6 +86,7 @@ def with_declared_options(register: _Register) -> _Register:
     @wraps(register)
     def registering(self: object, task_class: object, *args: Any, **options: Any) -> None:
         with without_our_frames:
+            check_keywords(options, register)
             register(self, task_class, *args, **declared_options(task_class, options))
 
     return cast(_Register, registering)
