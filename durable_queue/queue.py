@@ -212,7 +212,8 @@ class DurableQueue:
         max_interruptions: how many crashes may interrupt one task. The next crash fails the task, whatever its retry
             policy. None is no limit.
         rerun_interrupted: applies only to task classes, and not to task functions. A class that is registered without
-            its own `rerun_interrupted` gets this value. See `register`.
+            its own `rerun_interrupted` gets this value. If you pass False, the log warns of each task function that
+            does not set its own. See `register`.
         on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task waits for
             a program that has one, and with ``"fail"`` it fails. By default the task is held. But if its task class is
             registered without a handler, the default is to fail the task.
@@ -316,12 +317,13 @@ class DurableQueue:
             converter=converter,
             id_generator=id_generator,
             max_concurrent_tasks=max_concurrent_tasks,
+            has_default_slot="max_concurrent_tasks" not in self._given_keywords,
             max_tasks_per_process=max_tasks_per_process,
             process_initializer=process_initializer,
             resolve_type=resolve_type,
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
-            rerun_interrupted=rerun_interrupted,
+            rerun_interrupted=rerun_interrupted if "rerun_interrupted" in self._given_keywords else None,
             storage_retry_delay=storage_retry_delay,
             standby=standby,
             starts_on_entry=start,
@@ -406,7 +408,7 @@ class DurableQueue:
                 else counts. It may return any value that can be stored, or None for a call that is not cached. If it
                 raises, the task fails before it is called. It cannot be combined with `cache`.
             max_concurrent: how many tasks of this function may run at once. The queue's `max_concurrent_tasks` still
-                applies.
+                applies, and is 1 by default.
             rate_limit: how often tasks of this function may start. ``RateLimit(10, per=1)`` allows ten starts a second.
                 For a limit that several functions share, see `add_rate_limit`.
             limit_by: a function that takes some of the task's arguments by name, such as ``lambda host: host``.
@@ -586,7 +588,8 @@ class DurableQueue:
                 * ``priority=0``: a task with a higher priority starts first. It is a signed 32-bit integer.
                 * ``delay=None``: how long the task waits before it may start, at most 365 days.
                 * ``run_at=None``: the earliest start as a `datetime` with a time zone, instead of `delay`.
-                * ``expires_in=None``: the task is cancelled if it has not started within this time.
+                * ``expires_in=None``: the task is cancelled if it has not started within this time. A retry may be
+                  later.
                 * ``expires_at=None``: the same deadline as a `datetime` with a time zone, instead of `expires_in`.
                 * ``depends_on=()``: the ids of the tasks that must end first.
                 * ``on_dependency_failure=DependencyFailurePolicy.CANCEL``: what happens if one of those tasks does not
@@ -596,7 +599,7 @@ class DurableQueue:
                   this option have ended, with their retries and children. It then runs even if they have failed. It
                   cannot have a `deduplication_key`, take outputs, or be an input or a child.
                 * ``name=None``: a label for people, which is cut at 200 characters. It need not be unique. The library
-                  never logs it.
+                  does not log it, except for a node that `enqueue_graph` leaves without a task.
                 * ``retry_policy=None``: a `RetryPolicy` for this task alone. By default the task has that of its
                   function.
                 * ``metadata=None``: a dict of strings that the task and the middleware can read. Together with what the
@@ -698,6 +701,7 @@ class DurableQueue:
             graph: the tasks and their dependencies.
             key: makes the call safe to repeat, from any process. Every node then needs a name, because its id is made
                 from the key and the name. While a task with any of these ids is stored, the call stores nothing.
+                The log then names the nodes that you have added or renamed, because those get no task.
             group: the group of the nodes that have no group of their own.
 
         Returns:

@@ -21,7 +21,7 @@ from durable_queue._core.transitions import changed
 from durable_queue._core.trees import walk
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.writer import MAX_REPEATED_CONFLICTS
-from durable_queue._engine.methods.dropped_calls import warn_if_cancelled
+from durable_queue._engine.methods.dropped_calls import warn_if_cancelled, warn_if_graph_is_edited
 from durable_queue._engine.methods.enqueue import (
     FIRST,
     chained_nodes,
@@ -221,6 +221,10 @@ class Submission(Generic[T]):
             access=Access.INSERT_ONLY,
         )
         await warn_if_cancelled(self._registry, tx, ids.values())
+        if self._drafts[0].is_keyed:
+            await warn_if_graph_is_edited(
+                self._registry, tx, self._drafts, retention=None, is_confidential=self._cipher is not None
+            )
         for draft in self._drafts:
             holder = ids.get(draft.name) if draft.record.deduplication_key else None
             if holder and not draft.deduplicate_running and holder not in tx.new:

@@ -112,6 +112,7 @@ class Engine(Parts):
             raise TypeError(f"{task_type.name!r} has {on}, and {refusal}")
         if task_type.is_plain:
             check_synchronous(self.hooks.middleware, task_type.name)
+        given_runner = runner
         if runner is not None:
             if not task_type.is_plain:
                 raise TypeError(
@@ -123,6 +124,7 @@ class Engine(Parts):
             else:
                 runner.check(self._host, task_type)
         self.limiter.add_type(task_type)
+        self.slots.note_type(task_type, given_runner)
         self.runners.assign(task_type.name, runner, self._host)
         self.services.cache.note_type(task_type)
 

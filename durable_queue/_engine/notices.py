@@ -1,7 +1,7 @@
 """Warnings about the places where a task does not do what the plain call does.
 
 They go to the log and not to `warnings`, which would break the programs that run with ``-W error``. A function gets one
-warning for each topic. They name types, parameters and keywords that look like identifiers, and never a value.
+warning for each topic. They name types, nodes, parameters and keywords that look like identifiers, and never a value.
 """
 
 from __future__ import annotations
@@ -21,6 +21,9 @@ logger = logging.getLogger("durable_queue")
 
 _MOST_TOPICS = 100
 """How many warnings one function gets at most. The names of dropped keywords are topics, and may be endless."""
+
+_MOST_NODES = 10
+"""How many nodes of a graph a warning names."""
 
 _is_muted = ContextVar("durable_queue_notices_are_muted", default=False)
 
@@ -274,6 +277,36 @@ def cache_skips_effect(option: str) -> Notice:
         "and the effect of B stays; do not cache this function",
     )
 
+
+def nodes_have_no_task(names: list[str], *, is_confidential: bool) -> Notice:
+    """For nodes of a graph whose key is in use by an earlier form of that graph."""
+    shown = ", ".join(map(repr, names[:_MOST_NODES])) + (", ..." if len(names) > _MOST_NODES else "")
+    return Notice(
+        "edited graph",
+        f"nodes of {{}} get an id but no task ({len(names) if is_confidential else shown}), because enqueue_graph "
+        "stores nothing while a task of the graph's key is stored; if you have added or renamed them, give the graph "
+        "a new key, or enqueue them in a graph of their own",
+    )
+
+
+IGNORES_RERUN_OF_QUEUE = Notice(
+    "rerun of the queue",
+    "{} runs again after a crash, because the queue's rerun_interrupted=False applies only to task classes; "
+    "give the function its own rerun_interrupted=False, or True if it may be repeated",
+)
+
+WAITS_FOR_DEFAULT_SLOT = Notice(
+    "default slot",
+    "the tasks of {} run one at a time in spite of its max_concurrent, because the queue's max_concurrent_tasks is 1 "
+    "by default; give the queue a higher max_concurrent_tasks, or max_concurrent_tasks=1 if that is meant",
+)
+
+RETRIED_AFTER_EXPIRY = Notice(
+    "retried after expiry",
+    "a task of {} is retried after its deadline, because expires_in and expires_at apply only until the first attempt; "
+    "to give up after some time, leave them out, and let the function raise an error that is not retried once "
+    "TaskContext.current().record.created_at is too long ago",
+)
 
 REENCRYPT_FORGETS_CALLS = Notice(
     "reencrypt",

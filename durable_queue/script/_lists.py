@@ -38,7 +38,7 @@ class CallList:
     def make_root(self, queue: BlockingQueue) -> tuple[Call[None], Identity]:
         """Return the call of the root and the identity of the run; raise what `enqueue` would raise for an item."""
         registry, clock = self._internals.registry, self._internals.clock
-        queue.register(_root)
+        queue.register(_root, rerun_interrupted=True)
         # The root does not look at its arguments, so they may arrive as plain JSON.
         registry.types[LIST].notices.given.add(notices.JSON)
         drafts = Drafting(Drafter(registry, clock), listed_nodes(self.calls, {}), clock.now())

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 
 
 class Options(NamedTuple):
-    """The arguments of a `DurableQueue`, after they have been checked."""
+    """The arguments of a `DurableQueue`, after they have been checked. `rerun_interrupted` is None if left out."""
 
     clock: QueueClock
     pacer: Pacer | None
@@ -63,12 +63,13 @@ class Options(NamedTuple):
     converter: cattrs.Converter | None
     id_generator: Callable[[], str] | None
     max_concurrent_tasks: int | AdaptiveConcurrency
+    has_default_slot: bool
     max_tasks_per_process: int | None
     process_initializer: Callable[[], object] | None
     resolve_type: Callable[[str], object] | None
     max_interruptions: int | None
     on_unknown_type: Literal["fail", "hold"] | None
-    rerun_interrupted: bool
+    rerun_interrupted: bool | None
     storage_retry_delay: timedelta
     retention: timedelta | None
     stop_grace: timedelta | None
@@ -172,6 +173,7 @@ class Parts(ABC):
         )
         self.slots = slots = Slots(
             options.max_concurrent_tasks,
+            is_default=options.has_default_slot,
             status=status,
             registry=registry,
             services=self.services,

@@ -11,23 +11,25 @@ recovers them. An outcome that such an attempt brings later is dropped.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
-from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.attempts.runner import Runner, Runners
 from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.loop.task_log import log_not_interrupted
 from durable_queue._engine.loop.timers import Timers
-from durable_queue._engine.notices import NOT_INTERRUPTED
+from durable_queue._engine.notices import NOT_INTERRUPTED, RETRIED_AFTER_EXPIRY
 from durable_queue._engine.registry.registry import Registry
+from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import TimerHandle
+from durable_queue.retry import ENDLESS
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
@@ -45,6 +47,8 @@ class Slots:
         count: how many slots there are. After it was lowered, there may be more attempts than slots.
         most: the largest value that `count` can have until the next `fix_count`.
         tuner: changes `count` until `fix_count` is called; None if the queue was made with a number.
+        is_default: whether the application has left the number of slots alone, so that there is one.
+        concurrent_types: the names of the types whose `max_concurrent` asks for several slots.
         attempts: those that hold a slot, by task id.
         ended: those of them that have an outcome which no batch has taken.
         interrupted: the ids of the tasks that a stop has interrupted since the start, once their outcomes are stored.
@@ -58,6 +62,7 @@ class Slots:
         self,
         wanted: int | AdaptiveConcurrency,
         *,
+        is_default: bool,
         status: RunStatus,
         registry: Registry,
         services: Services,
@@ -77,6 +82,8 @@ class Slots:
 
             self.count, self.most = wanted.min, wanted.max
             self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_tuned_count)
+        self.is_default = is_default
+        self.concurrent_types: set[str] = set()
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.interrupted: list[str] = []
@@ -121,9 +128,16 @@ class Slots:
         staying = set(self.attempts.values()).difference(ending)
         return self._services.limiter.limits([attempt.task for attempt in staying])
 
+    def note_type(self, task_type: TaskType, runner: Runner | None) -> None:
+        """Note whether a type that is being registered asks for several slots. A task on a cluster needs none."""
+        if (task_type.max_concurrent or 1) > 1 and not (runner and runner.watches_hand_offs):
+            self.concurrent_types.add(task_type.name)
+        else:
+            self.concurrent_types.discard(task_type.name)
+
     def fix_count(self, count: int) -> None:
         """Have exactly this many slots from now on; safe to call from any thread."""
-        self.most = count
+        self.most, self.is_default = count, False
         if self.tuner is not None:
             self.tuner.end()
         self.count = count
@@ -144,6 +158,8 @@ class Slots:
         attempt = self.attempts[task.id] = Attempt(
             task, self._types.get(task.type), self._runners.by_type.get(task.type), self._services, self
         )
+        if task.expires_at is not None and _is_late_retry(task, task.expires_at) and task.type in self._types:
+            self._types[task.type].notices.warn(RETRIED_AFTER_EXPIRY)
         if self.tuner is not None:
             self.tuner.started(len(self.attempts))
         if self.is_exiting or not self._status.may_call_handlers:
@@ -262,3 +278,9 @@ class Slots:
     def _end_suspension(self) -> None:
         self._suspension, self.seems_to_exit = None, False
         self._wake()
+
+
+def _is_late_retry(claimed: StoredTask, deadline: datetime) -> bool:
+    """Whether a claim is a retry after the deadline, of a task that may be far later than its author expects."""
+    may_be_far_later = claimed.in_order or claimed.retry_policy.max_attempts == ENDLESS
+    return may_be_far_later and claimed.attempts > 1 and claimed.updated_at >= deadline

@@ -1,12 +1,13 @@
-"""Warns of an enqueue that returns an id, although its call will not run as the caller has asked (S2.19, S2.21)."""
+"""Warns of an enqueue that returns an id, although its call will not run as was asked (S2.13, S2.19, S2.21)."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Any
 
+from durable_queue._core.admission import Draft
 from durable_queue._core.cancelling import is_cancelled_by_failure
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import was_claimed
@@ -75,3 +76,29 @@ async def warn_if_cancelled(registry: Registry, tx: Transaction, ids: Iterable[s
         registry.types[task.type].notices.warn(
             notices.cancelled_at_once(str(task.last_failure.cause_task_id))
         )
+
+
+async def warn_if_graph_is_edited(
+    registry: Registry,
+    tx: Transaction,
+    drafts: Sequence[Draft],
+    *,
+    retention: timedelta | None,
+    is_confidential: bool,
+) -> None:
+    """Warn of the nodes of an admitted graph with a key that have no task, unless their tasks may have been deleted."""
+    nodes = {draft.record.id: draft for draft in drafts if draft.is_keyed}
+    stored = await tx.get_many(nodes)
+    missing = {task_id: draft for task_id, draft in nodes.items() if task_id not in stored}
+    # A graph that is cleaned up loses its nodes one by one. A dependency on a missing node shows that it was stored.
+    if not missing or any(
+        not missing.keys().isdisjoint(task.depends_on)
+        or (retention is not None and tx.now - task.created_at >= retention)
+        for task in stored.values()
+    ):
+        return
+    by_type: dict[str, list[str]] = {}
+    for draft in missing.values():
+        by_type.setdefault(draft.record.type, []).append(draft.name)
+    for name, names in by_type.items():
+        registry.types[name].notices.warn(notices.nodes_have_no_task(names, is_confidential=is_confidential))

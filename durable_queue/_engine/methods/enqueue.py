@@ -14,7 +14,11 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.methods.dropped_calls import warn_if_cancelled, warn_if_different
+from durable_queue._engine.methods.dropped_calls import (
+    warn_if_cancelled,
+    warn_if_different,
+    warn_if_graph_is_edited,
+)
 from durable_queue._options.enqueue import EnqueueOptions, SharedOptions, known_options
 from durable_queue._util.checks import AUTOMATIC, check_plain
 from durable_queue.calls import Call, TaskId, declaration_of
@@ -120,6 +124,11 @@ async def store_drafts(
         )
         if parts.cancelled_keys.latest:
             await parts.cancelled_keys.check(tx, drafts, id_of)
+        if drafts[0].is_keyed:
+            retention, is_confidential = parts.options.retention, parts.encrypting.layer is not None
+            await warn_if_graph_is_edited(
+                parts.registry, tx, drafts, retention=retention, is_confidential=is_confidential
+            )
         if tx.by_dependency:
             await warn_if_cancelled(parts.registry, tx, id_of.values())
         return ids_of(nodes, id_of)

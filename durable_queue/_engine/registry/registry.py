@@ -12,7 +12,7 @@ from typing import Any, Literal
 import cattrs
 
 from durable_queue._core.failures import no_handler
-from durable_queue._engine.notices import Notices, has_several_forms
+from durable_queue._engine.notices import IGNORES_RERUN_OF_QUEUE, Notices, has_several_forms
 from durable_queue._engine.registry.django_tasks import about_django_task, django_path_of
 from durable_queue._engine.registry.task_type import TaskType, returns_of_maker
 from durable_queue._engine.registry.unknown_types import why_unknown
@@ -55,7 +55,7 @@ class Registry:
         *,
         max_interruptions: int | None = None,
         on_unknown_type: Literal["fail", "hold"] | None = None,
-        rerun_interrupted: bool = False,
+        rerun_interrupted: bool | None = None,
         why_encrypted: Callable[[StoredTask], object] = lambda _: "it is encrypted",
     ) -> None:
         self._why_encrypted = why_encrypted
@@ -114,6 +114,7 @@ class Registry:
             raise DuplicateTaskTypeError(
                 f"{declaration or task_class.__qualname__} is registered already, as {known.name!r}"
             )
+        sets_rerun = options.get("rerun_interrupted") is not None
         if declaration is None:
             options |= {
                 "codec": ClassCodec(self.converter, task_class, self.codecs.delivered),
@@ -137,6 +138,8 @@ class Registry:
                 self._ambiguous.add(str(declaration))
             if names := _names_in_module(declaration):
                 task_type.notices.warn(has_several_forms(names))
+            if self._rerun_interrupted is False and not sets_rerun:
+                task_type.notices.warn(IGNORES_RERUN_OF_QUEUE)
         self.registrations += 1
 
     def _function_fields(
