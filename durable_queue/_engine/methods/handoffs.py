@@ -21,6 +21,10 @@ from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundErro
 from durable_queue.outcomes import Outcome, Parked
 from durable_queue.tasks import StoredTask
 
+_HAND_OFF_FIRST = (
+    "if outside work has reported early, let the handler call context.hand_off before it starts that work"
+)
+
 
 class HandOffs:
     """Turns a report into the outcome of the task that it is about."""
@@ -78,7 +82,7 @@ class HandOffs:
         while True:
             attempt = self._parts.slots.attempts.get(task_id)
             if attempt is not None and attempt.is_running and attempt.hand_off is None:
-                raise HandOffError(f"task {task_id!r} is running and not handed off")
+                raise HandOffError(f"task {task_id!r} is running and not handed off; {_HAND_OFF_FIRST}")
             if attempt is not None and attempt.hands_off:
                 _early_reference(attempt, reference)
                 if not attempt.is_being_written:
@@ -168,7 +172,8 @@ def _early_reference(attempt: Attempt, reference: str | None) -> str:
     task_id = attempt.task.id
     if attempt.hand_off is None:
         raise HandOffError(
-            f"task {task_id!r} is running and not handed off; its handler calls context.report_progress"
+            f"task {task_id!r} is running and not handed off; its handler calls context.report_progress, "
+            f"and {_HAND_OFF_FIRST}"
         )
     if reference not in (None, attempt.hand_off.reference):
         raise HandOffError(f"task {task_id!r} is handed off under another reference")

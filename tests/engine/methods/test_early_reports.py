@@ -110,7 +110,7 @@ async def test_an_early_report_that_does_not_fit_is_refused(make_queue, handler)
     await plain.began.wait()
     with pytest.raises(HandOffError, match="another reference"):
         await queue.complete_hand_off(task_id, reference="wrong")
-    with pytest.raises(HandOffError, match="not handed off"):
+    with pytest.raises(HandOffError, match=r"not handed off; .* call context\.hand_off before it starts"):
         await queue.complete_hand_off(other, reference="ref")
     plain.released.set()
     handler.released.set()
