@@ -142,9 +142,10 @@ async def purge_batch(
     return len(deleted), page.last
 
 
-async def purge_entries(storage: StorageBoundary, not_after: datetime) -> bool:
-    """Delete a batch of the cache's entries that were stored by an instant; return whether more may be left."""
-    return await storage.purge_entries(not_after, _ENTRY_BATCH) == _ENTRY_BATCH
+async def purge_entries(storage: StorageBoundary, not_after: datetime) -> tuple[int, bool]:
+    """Delete a batch of the entries that were stored by an instant; return how many, and whether more may be left."""
+    count = await storage.purge_entries(not_after, _ENTRY_BATCH)
+    return count, count == _ENTRY_BATCH
 
 
 async def find_reported(tx: Transaction, task_id: str, reference: str | None) -> StoredTask | None:

@@ -20,7 +20,7 @@ from durable_queue._caching.entries import Result, UnderEveryKey, entry_name, re
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
-from durable_queue._engine.caching.sentences import HAS_NEW_TASKS
+from durable_queue._engine.caching.sentences import HAS_NEW_TASKS, PURGE_FORGETS_CALLS
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.json_text import JsonText
@@ -155,6 +155,12 @@ class ByValue:
     def warn_of_new_tasks(self, task: StoredTask) -> None:
         """Warn that a call gets no entry, because it has spawned or returned outputs."""
         self._registry.types[task.type].notices.warn(HAS_NEW_TASKS)
+
+    def warn_of_purge(self) -> None:
+        """Warn each function with `cache_by` that old entries were deleted. An entry does not tell its function."""
+        for task_type in list(self._registry.types.values()):
+            if task_type.cache_by is not None:
+                task_type.notices.warn(PURGE_FORGETS_CALLS)
 
     async def with_entries(
         self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]

@@ -180,6 +180,12 @@ HAS_NEW_TASKS = Notice(
     "If it has no effect of its own, remove its cache_by",
 )
 
+PURGE_FORGETS_CALLS = Notice(
+    "purge",
+    "purge has deleted the cached results of that age, so cache_by forgets the calls of {} that ran before then, and "
+    "an equal call runs again; to keep those results, delete completed tasks with retention= instead",
+)
+
 
 def settings_have_changed(names: Sequence[str]) -> Notice:
     """For settings that the program has changed while its queue runs."""

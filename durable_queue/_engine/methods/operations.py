@@ -288,16 +288,25 @@ class Purge(Operation[int]):
     so_far: int = 0
     after: StoredTask | None = None
     is_request: bool = False
+    # It is not sent to another process.
+    deleted_entries: int = attrs.field(init=False, default=0)
 
     async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         self.is_request = True
+
+    def written(self, parts: Parts) -> None:
+        if self.deleted_entries:
+            parts.services.cache.by_value.warn_of_purge()
 
     async def decide(self, tx: Transaction) -> int | Operation[int]:
         status, *others = operations.purgeable(self.statuses)
         # The cache comes first, while `not_after` is still the caller's, and not the bound from below.
         is_first = TaskStatus.COMPLETED in self.statuses and self.after is None
-        if is_first and self.not_after and await operations.purge_entries(tx.storage, self.not_after):
-            return attrs.evolve(self)
+        if is_first and self.not_after:
+            deleted, has_more = await operations.purge_entries(tx.storage, self.not_after)
+            self.deleted_entries += deleted
+            if has_more:
+                return attrs.evolve(self)
         # A request may go on long after a crash, and must not delete what has ended since.
         bound = self.not_after or (tx.now if self.is_request else None)
         count, last = await operations.purge_batch(tx, status, not_after=bound, after=self.after)
@@ -445,10 +454,10 @@ class Reencrypt(Operation[int]):
         rotation = Rotation(storage, self.key_id)
         await rotation.check(is_first=self.stage == "keys")
         # Entries cannot be moved: each is named by a digest with its key, and the name behind that is not stored.
-        if self.stage == "keys" and await operations.purge_entries(
-            tx.storage, datetime.max.replace(tzinfo=UTC)
-        ):
-            return rest
+        if self.stage == "keys":
+            _, has_more = await operations.purge_entries(tx.storage, datetime.max.replace(tzinfo=UTC))
+            if has_more:
+                return rest
         if self.stage == "results":
             rest.after_result = await rotation.rewrite_results(self.after_result, body_of)
         else:

@@ -42,7 +42,7 @@ def start(make_queue, storage):
     return start
 
 
-async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock, monkeypatch):
+async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock, monkeypatch, caplog):
     """S29.8: also if they take several batches."""
     monkeypatch.setattr(operations, "_ENTRY_BATCH", 2)
     queue = await start()
@@ -52,6 +52,7 @@ async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock,
 
     assert await queue.purge(older_than=HOUR) == 5
     assert await hits(queue, 1, 2, 3, 4, 5, 6) == [6]
+    assert caplog.messages == []
 
 
 @pytest.mark.parametrize(
@@ -108,3 +109,47 @@ async def test_a_request_to_purge_has_only_fields_that_0_3_0_knows(programs):
     await calling
 
     assert json.loads(body).keys() <= {"statuses", "not_after", "so_far", "after", "is_request"}
+
+
+@task(cache_by=lambda address: address)
+async def welcome(address: str) -> None:
+    pass
+
+
+async def test_a_purge_that_makes_cache_by_forget_warns_once(start, clock, caplog):
+    """S29.8: also though the result was used a moment ago."""
+    queue = await start()
+    queue.register(welcome)
+    for _ in range(2):
+        await queue.result(await queue.enqueue(welcome.bind("a")))
+        await advance(queue, clock, HOUR)
+        assert (await queue.wait(await queue.enqueue(welcome.bind("a")))).skipped
+        await queue.purge(older_than=HOUR)
+
+    [warning] = caplog.messages
+    assert "cache_by forgets the calls of 'welcome'" in warning
+    assert "retention=" in warning
+
+
+async def test_a_purge_that_deletes_no_entry_does_not_warn(start, clock, caplog):
+    """S29.8: neither does the housekeeping of the guides."""
+    queue = await start(retention=HOUR)
+    queue.register(welcome)
+    await queue.result(await queue.enqueue(welcome.bind("a")))
+    await advance(queue, clock, 2 * HOUR)
+    await queue.purge(older_than=3 * HOUR)
+    await queue.purge(statuses={TaskStatus.FAILED}, older_than=HOUR)
+    await queue.purge()
+
+    assert (await queue.wait(await queue.enqueue(welcome.bind("a")))).skipped
+    assert caplog.messages == []
+
+
+async def test_the_consumer_warns_of_the_purge_of_another_process(programs, caplog):
+    """S29.8."""
+    consumer, other = await programs.open(tasks=[welcome]), await programs.open()
+    await consumer.start()
+    await consumer.result(await consumer.enqueue(welcome.bind("a")))
+
+    assert await programs.answer(other.purge(older_than=0)) == 1
+    assert "cache_by forgets the calls of 'welcome'" in caplog.text
