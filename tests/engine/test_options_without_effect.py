@@ -133,6 +133,22 @@ async def test_a_wait_that_is_chosen_or_has_another_cause_gets_no_warning(make_q
     assert caplog.messages == []
 
 
+@memory_only
+@pytest.mark.parametrize(("second_key", "count"), [("first", 0), ("second", 1)])
+async def test_a_deduplication_key_explains_the_wait_only_if_it_is_the_same(
+    queue, script, caplog, second_key, count
+):
+    """S14.1."""
+    queue.register(Work, script, max_concurrent=8)
+    await queue.enqueue(Work(0), deduplication_key="first")
+    await start_first_of(queue, script, [])
+
+    await queue.enqueue(Work(1), deduplication_key=second_key, deduplicate_running=False)
+    await settle()
+
+    assert len(caplog.messages) == count
+
+
 # A retry after the deadline
 
 

@@ -18,6 +18,7 @@ from durable_queue._core.children import conclude_with
 from durable_queue._core.dependencies import leaves_inputs, settle
 from durable_queue._core.precedence import may_have_to_wait
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
 from durable_queue._engine import notices
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.claimer import Claimer
@@ -241,5 +242,6 @@ class Worker:
             return
         for task in await parts.storage.get_ready(parts.clock.now(), 1, types={running.type}):
             has_same_key = task.deduplication_key and task.deduplication_key == running.deduplication_key
-            if not (has_same_key or may_have_to_wait(task) or slots.limits().obstacles(task)):
+            may_follow_another = has_same_key or may_have_to_wait(changed(task, deduplication_key=None))
+            if not (may_follow_another or slots.limits().obstacles(task)):
                 task_type.notices.warn(notice)
