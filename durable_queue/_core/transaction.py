@@ -367,9 +367,11 @@ class Transaction:
         """Return the active tasks with an `indexed_key` in order, but one that follows another after that one."""
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
-        # The list grows meanwhile. Only a task that has begun, or whose inputs may have, can have a successor.
+        # The list grows meanwhile. A task can have a successor only if it or its inputs may have begun, or if a retry
+        # has put it in line.
         for task in stored:
-            if not task.in_order and (was_claimed(task) or task.children is not None or task.takes_outputs):
+            may_have_begun = was_claimed(task) or task.children is not None or task.takes_outputs
+            if not task.in_order and (may_have_begun or task.attempts_reset):
                 waiting = await self.storage.get_waiting_dependents_of([task.id])
                 stored += [one for one in waiting if one.deduplication_key == key]
         if first is not None and is_expired(first, self.now):
