@@ -926,6 +926,10 @@ class DurableQueue:
         It does not wait for a task that is postponed or handed off, or that a hold or a closed gate keeps from
         starting. A task that waits for a rate limit counts as due later, so only `within` waits for it.
 
+        If a ready task needs a `PollingGate`, it waits for the first answer of that gate's probe. If the next poll is
+        due or `timeout` ends before then, the gate counts as closed. Under a fake clock, that wait lasts two real
+        seconds at most.
+
         Args:
             within: also wait for the tasks and the runs of schedules that are due within this time.
             timeout: how long to wait at most. By default there is no limit.
@@ -1394,6 +1398,7 @@ class DurableQueue:
             statuses: the statuses of the tasks to delete: completed, failed or cancelled.
             older_than: deletes only the tasks that ended this long ago, or before this `datetime`. If completed tasks
                 are deleted, the entries of the cache of that age are deleted too, so `cache_by` forgets those calls.
+                The log warns of that. The queue's `retention` keeps the entries.
 
         Returns:
             How many tasks were deleted.
