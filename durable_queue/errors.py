@@ -166,7 +166,7 @@ class TaskFailedError(DurableQueueError):
 
     The message names the task that failed first, and says how to retry. It leaves out the text of that task's error,
     which may contain secrets. `DurableQueue.result` puts that text and its traceback into ``__cause__``, unless the
-    queue has encryption keys.
+    queue has encryption keys. Inside `simulate`, that text is in a note too, where ``pytest.raises`` can match it.
 
     Attributes:
         task: the record of the task, with its `status` and `last_failure`.

@@ -420,4 +420,7 @@ def failed_error(
     )
     if failure is not None and has_contents(failure) and not (is_confidential or failure.is_encrypted):
         error.__cause__ = StoredTraceback(f"\n{traceback_of(failure)}")
+        if open_simulations:
+            # `pytest.raises(match=...)` searches the message and the notes, but not the cause.
+            error.add_note(f"{failure.error_type}: {failure.error}")
     return error

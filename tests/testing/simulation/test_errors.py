@@ -1,6 +1,7 @@
 """The errors of tasks reach the test (S33.6)."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 
@@ -64,6 +65,43 @@ def test_a_wait_for_another_task_raises_it_once_and_the_task_fails_as_usual(func
             in caught.value.__notes__[0]
         )
         assert queue.result(other) == 2
+
+
+@task
+def decline() -> None:
+    raise ValueError("card declined")
+
+
+@task
+def order() -> None:
+    return decline.bind().output
+
+
+@pytest.mark.parametrize("function", [decline, order])
+def test_a_pattern_finds_the_text_of_the_error_that_came_first(function):
+    """S33.6, S1.8."""
+    with simulate(), make_queue(decline, order) as queue:
+        task_id = queue.enqueue(function.bind())
+        with pytest.raises(TaskFailedError, match="ValueError: card declined") as caught:
+            queue.result(task_id)
+
+    assert "declined" not in str(caught.value)
+
+
+@pytest.mark.parametrize("is_encrypted", [False, pytest.param(True, marks=pytest.mark.integration)])
+def test_that_text_is_in_no_note_outside_a_block_or_with_encryption(is_encrypted):
+    """S33.6, S1.8."""
+    options = {}
+    if is_encrypted:
+        from durable_queue.encryption import Keys, new_key  # noqa: PLC0415 - it needs an extra
+
+        options["encryption"] = Keys([new_key()])
+    with simulate() if is_encrypted else nullcontext(), make_queue(decline, **options) as queue:
+        task_id = queue.enqueue(decline.bind())
+        with pytest.raises(TaskFailedError) as caught:
+            queue.result(task_id)
+
+    assert not hasattr(caught.value, "__notes__")
 
 
 def test_a_retry_does_not_hide_it(seed):
