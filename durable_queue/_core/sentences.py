@@ -179,6 +179,7 @@ def render_state(explanation: Explanation, style: Style = PLAIN) -> str:
     parts += [
         f"Besides, it {_reason_phrase(explanation, one, style)}." for one in _own_reasons(explanation)[1:]
     ]
+    parts += _due_retry_sentences(explanation, style)
     reasons = [reason for reason in explanation.reasons if reason.kind in _REASONS_OF_THE_QUEUE]
     if explanation.is_unanswered or not style.is_about_queue:
         reasons = [reason for reason in reasons if reason.kind is not ReasonKind.QUEUE_IDLE]
@@ -205,6 +206,18 @@ def render_group(group: GroupExplanation, why_unanswered: str | None = None) -> 
     if why_unanswered:
         parts.append(_unanswered_sentence(why_unanswered))
     return " ".join(parts)
+
+
+def _due_retry_sentences(explanation: Explanation, style: Style) -> list[str]:
+    """Name the last error of a task or its cause, if no reason does so because the time of the retry has come."""
+    sentences = []
+    for task in filter(None, (explanation, explanation.cause)):
+        is_named = any(reason.kind in (ReasonKind.RETRY, ReasonKind.PARKED) for reason in task.reasons)
+        # A postponed task has no attempts.
+        if task.status is TaskStatus.RETRY_SCHEDULED and task.attempts and task.failure and not is_named:
+            whose = "Its retry" if task is explanation else f"The retry of {_name(task.task_id, None, style)}"
+            sentences.append(f"{whose} is due, after {_error_phrase(task, task.failure, style)}.")
+    return sentences
 
 
 def _queue_sentence(task: Explanation, reason: ExplanationReason) -> str:

@@ -42,13 +42,14 @@ class Search:
     is_complete: bool = True
     other_running: list[StoredTask] = attrs.Factory(list)
 
-    async def stored(self) -> dict[str, StoredTask]:
-        """Return, by id, the tasks that their stored state explains."""
+    async def stored(self, *, with_due_retries: bool) -> dict[str, StoredTask]:
+        """Return, by id, the tasks that their stored state explains. For a due retry, that is only its last error."""
         found = await self._newest(*TaskStatus, held=True)
         for status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
             page = await self._newest(status)
             found += page + await self._older_examples(page)
-        for status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.RUNNING, TaskStatus.PENDING):
+        found += await self._newest(TaskStatus.RETRY_SCHEDULED, with_failures=with_due_retries)
+        for status in (TaskStatus.RUNNING, TaskStatus.PENDING):
             found += await self._newest(status)
         # A root cause is older than the tasks that it ended, which may fill the sample.
         roots = await self._store.records.get_many(set(filter(None, map(cause_id, found))))
@@ -83,9 +84,16 @@ class Search:
             *{one.type: one for one in ready if store.group in (None, one.group)}.values(),
         ]
 
-    async def _newest(self, *statuses: TaskStatus, held: bool = False) -> list[StoredTask]:
+    async def _newest(
+        self, *statuses: TaskStatus, held: bool = False, with_failures: bool = False
+    ) -> list[StoredTask]:
         page = await self._store.page(statuses, held=held, newest_first=True, limit=SAMPLE)
-        found = [task for task in page if category_of(task) not in ("ready", "running", "waiting")]
+        found = [
+            task
+            for task in page
+            if category_of(task) not in ("ready", "running", "waiting")
+            or (with_failures and not task.is_postponed)
+        ]
         self.is_sampled |= bool(found) and len(page) == SAMPLE
         return found
 

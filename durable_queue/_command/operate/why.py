@@ -196,7 +196,7 @@ class _Examiner:
         answers, hidden, tasks, counts = await asyncio.gather(
             asyncio.gather(*map(self._ask, asked)),
             self._stuck_among(search.other_running),
-            search.stored(),
+            search.stored(with_due_retries=not self._can_ask),
             store.counts(),
         )
         findings = [one for one in (*answers, *hidden) if one is not None and not one.task.status.is_terminal]

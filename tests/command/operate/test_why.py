@@ -284,3 +284,26 @@ def test_it_says_that_the_retry_starts_a_delayed_task_early(cli):
     _, output, _ = cli("why q.db mail")
 
     assert output.endswith(", but a retry makes it due at once:\n  durable-queue retry q.db mail\n")
+
+
+@pytest.mark.parametrize("subject", ["it", "next", ""])
+def test_a_retry_that_is_due_has_its_last_error(cli, subject):
+    """S15.7."""
+    failure = TaskFailure(error="token", error_type="KeyError", failed_at=PAST, attempt=1)
+    due = task("it", "retryScheduled", attempts=1, next_attempt_at=PAST, last_failure=failure)
+    store(due, task("next", "waiting", needs=["it"]))
+
+    said = cli(f"why q.db {subject}")
+
+    assert (said.status, said.out.count("is due, after KeyError on attempt 1.")) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("attempts", "due", "count"), [(1, FUTURE, 1), (0, PAST, 0)], ids=["not due", "postponed"]
+)
+def test_no_other_task_is_called_a_due_retry(cli, attempts, due, count):
+    failure = TaskFailure(error="token", error_type="KeyError", failed_at=PAST, attempt=1)
+    store(task("it", "retryScheduled", attempts=attempts, next_attempt_at=due, last_failure=failure))
+
+    for said in cli("why q.db it").out, cli("why q.db").out:
+        assert (said.count("KeyError"), "is due" in said) == (count, False)
