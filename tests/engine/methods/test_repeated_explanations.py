@@ -86,6 +86,16 @@ async def test_the_answer_follows_a_new_call_its_cancel_its_retry_and_its_deleti
     assert await newer_than(notes, old) is None
 
 
+@memory_only
+async def test_a_call_that_ends_between_two_explanations_is_found_at_an_earlier_place(notes, storage):
+    """S6.16."""
+    old = await explained_failure(notes, storage)
+
+    new = await notes.save("new")
+
+    assert await newer_than(notes, old) == new
+
+
 @atomic_only
 @pytest.mark.parametrize(
     ("status", "created_at", "seconds"),
