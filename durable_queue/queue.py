@@ -1118,7 +1118,8 @@ class DurableQueue:
 
         Args:
             task_id: the id of the task.
-            force: whether to also cancel the coroutine of a running task, or kill its process.
+            force: whether to also cancel the coroutine of a running task, or kill its process. Without it, a function
+                that never checks for the request runs to its end.
 
         Returns:
             False if the task has already completed or failed, and otherwise True. A running task can still complete, if

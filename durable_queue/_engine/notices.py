@@ -295,6 +295,12 @@ IGNORES_RERUN_OF_QUEUE = Notice(
     "give the function its own rerun_interrupted=False, or True if it may be repeated",
 )
 
+IGNORES_CANCEL = Notice(
+    "ignores cancel",
+    "a task of {} has run to its end long after cancel, which only asks a running task to stop; pass force=True to "
+    "cancel its coroutine, or let the function call TaskContext.current().raise_if_cancelled()",
+)
+
 WAITS_FOR_DEFAULT_SLOT = Notice(
     "default slot",
     "the tasks of {} run one at a time in spite of its max_concurrent, because the queue's max_concurrent_tasks is 1 "

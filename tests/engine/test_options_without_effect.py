@@ -1,5 +1,6 @@
 """Warnings about options and calls that would otherwise do nothing, in silence."""
 
+import asyncio
 import inspect
 import math
 import sqlite3
@@ -147,6 +148,46 @@ async def test_a_deduplication_key_explains_the_wait_only_if_it_is_the_same(
     await settle()
 
     assert len(caplog.messages) == count
+
+
+# A `cancel` that a coroutine never sees
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("seconds", "how", "count"),
+    [
+        (6, "cancel", 1),
+        (6, "cancel twice", 1),
+        (4, "cancel", 0),
+        (6, "read", 0),
+        (6, "force", 0),
+        (6, "group", 0),
+    ],
+)
+async def test_a_coroutine_that_completes_long_after_a_cancel_gets_a_warning(
+    queue, clock, caplog, seconds, how, count
+):
+    """S6.1."""
+    has_begun, may_end = asyncio.Event(), asyncio.Event()
+
+    async def transcode(task, context):
+        has_begun.set()
+        await may_end.wait()
+        return how == "read" and context.cancellation_requested
+
+    queue.register(Work, transcode)
+    task_id = await queue.enqueue(Work(), group="films")
+    await queue.start()
+    await has_begun.wait()
+    await (queue.cancel_group("films") if how == "group" else queue.cancel(task_id, force=how == "force"))
+    clock.advance(seconds)
+    if how == "cancel twice":
+        await queue.cancel(task_id)
+    may_end.set()
+
+    assert (await queue.wait(task_id)).status == ("cancelled" if how == "force" else "completed")
+    assert len(warnings(caplog, "force=True")) == count
 
 
 # A retry after the deadline

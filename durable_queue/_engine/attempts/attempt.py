@@ -79,7 +79,7 @@ from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
-from durable_queue._engine.notices import OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
+from durable_queue._engine.notices import IGNORES_CANCEL, OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import open_simulations, stand_in_for
 from durable_queue._engine.threads import ThreadedExit
@@ -109,7 +109,7 @@ CLEANUP_GRACE = timedelta(seconds=1)
 """How long a cancelled handler may clean up before it is cancelled again or abandoned."""
 
 OVERDUE_SECONDS = 5.0
-"""How long a thread may go on after its timeout before the queue says so."""
+"""How long a thread may go on after its timeout, or a coroutine after a `cancel`, before the queue says so."""
 
 
 class Stopped(Enum):
@@ -183,6 +183,7 @@ class Attempt:
     _stopped_by: Stopped | None = None
     _cancellation: weakref.ref[_CancelMessage] | None = None
     _timers: tuple[TimerHandle, ...] = ()
+    _unforced_cancel_at: float | None = None
 
     cached: CachedAttempt | None = None
     _stand_in: Callable[..., Any] | None = None
@@ -463,6 +464,8 @@ class Attempt:
             self._start.end()
         for timer in self._timers:
             timer.cancel()
+        if self._unforced_cancel_at is not None:
+            self._warn_if_cancel_was_missed(self._unforced_cancel_at)
         try:
             if error is not None:
                 self.new_tasks = None
@@ -586,6 +589,19 @@ class Attempt:
             self.cached.stop_waiting()
         if force:
             self.stop(Stopped.FORCE)
+
+    def note_unforced_cancel(self) -> None:
+        """Note when the application has first called `cancel` without `force`."""
+        if self._unforced_cancel_at is None:
+            self._unforced_cancel_at = self._services.clock.monotonic()
+
+    def _warn_if_cancel_was_missed(self, cancelled_at: float) -> None:
+        """Warn if a coroutine has returned long after a `cancel`, and has never seen the request."""
+        if self._type is None or self._type.is_plain or self._backend.has_seen_request or self._stop_reasons:
+            return
+        is_late = self._services.clock.monotonic() - cancelled_at > OVERDUE_SECONDS
+        if is_late and isinstance(self.outcome, Completed) and self._backend.has_begun:
+            self._type.notices.warn(IGNORES_CANCEL)
 
     def interrupt(self) -> None:
         """Stop the handler for a hold, unless it has returned or has handed its work off."""

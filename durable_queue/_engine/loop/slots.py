@@ -231,11 +231,16 @@ class Slots:
 
     # Stopping handlers
 
-    def notify_cancelled(self, ids: Iterable[str], *, force: bool = False) -> None:
-        """Ask the handlers of these tasks to stop, if their records have a cancel request."""
+    def notify_cancelled(self, ids: Iterable[str], *, force: bool | None = None) -> None:
+        """Ask the handlers of these tasks to stop, if their records have a cancel request.
+
+        `force` is the argument of `cancel`. It is None if the request has another cause, which has no such option.
+        """
         for attempt in filter(None, map(self.attempts.get, ids)):
             if attempt.task.cancel_requested:
-                attempt.request_cancellation(force=force)
+                attempt.request_cancellation(force=bool(force))
+                if force is False:
+                    attempt.note_unforced_cancel()
 
     def interrupt_for_hold(self, ids: Iterable[str]) -> None:
         """Stop the running handlers of these tasks, which are requeued without using an attempt.
