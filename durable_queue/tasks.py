@@ -70,6 +70,10 @@ class TaskStatus(Enum):
         # Type checkers understand neither the slot nor an enum with `__init__`.
         def __hash__(self) -> int: ...
 
+        # mypy infers this only for a plain `TaskStatus`, and a key of `counts` is a `TaskStatus | Any`.
+        @property
+        def value(self) -> str: ...  # noqa: D102 - `Enum` documents it
+
     else:
         __slots__ = ("__hash__",)
 

@@ -341,3 +341,10 @@ async def counts(queue: DurableQueue, blocking: BlockingQueue) -> tuple[TaskStat
     most_frequent = max(found, key=lambda status: found[status])
     found = by_status
     return most_frequent, failed
+
+
+def first_word(blocking: BlockingQueue) -> str:
+    for status, number in blocking.counts().items():
+        if number:
+            return status.value
+    return ""
