@@ -232,6 +232,29 @@ def open_queue(guide, file, clock, gate=None):
     return BlockingQueue(storage, tasks=[guide.post], gates=gates, clock=clock)
 
 
+def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock, caplog):
+    post = guide.post_within_a_day
+    server.fate = lambda body: 503
+    with BlockingQueue("late.db", tasks=[post], gates={"server": ManualGate()}, clock=clock) as queue:
+
+        def send(title):
+            return queue.enqueue(post.bind("/items/7", {"title": title}), group="7", in_order=True)
+
+        ids = [send("Milk"), send("Oat milk")]
+        queue.drain()
+        clock.advance(timedelta(hours=23))
+        ids.append(send("Soy milk"))
+        queue.drain()
+        assert queue.get_task(ids[0]).attempts == 2
+
+        server.fate = lambda body: 200
+        clock.advance(timedelta(hours=2))
+
+        assert [one.status for one in queue.wait_all(ids)] == ["failed", "failed", "completed"]
+    assert server.applied["/items/7"] == [{"title": "Soy milk"}]
+    assert "deadline" not in caplog.text
+
+
 @pytest.fixture
 def account(tmp_path):
     (tmp_path / "ada").mkdir()
