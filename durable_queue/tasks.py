@@ -204,6 +204,15 @@ def were_attempts_reset(task: StoredTask) -> bool:
     return task.attempts_reset or guess_attempts_reset(task)
 
 
+def is_successor(task: StoredTask, dependency: str, key: str | None) -> bool:
+    """Whether a dependency, whose deduplication key is `key`, is an earlier holder that a task only comes after."""
+    if key is None or key != task.deduplication_key:
+        return False
+    # Earlier releases have stored a holder that the caller named without a mark, and some storages keep no marks.
+    has_mark = dependency in task.behind or dependency in task.turn
+    return dependency in task.tolerated or not has_mark
+
+
 def has_time_from_owner(task: StoredTask, user: StoredTask) -> bool:
     """Whether an input has its time from a task that needs it, also if that fact was not stored."""
     return task.has_turn_time or guess_has_turn_time(task, user)

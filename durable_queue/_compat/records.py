@@ -57,11 +57,6 @@ def guess_has_turn_time(task: Any, user: Any) -> bool:
     return task.call_form is None and at is not None and at == user.next_attempt_at
 
 
-def guess_follows(task: Any, key: str | None) -> bool:
-    """Whether a task only comes after a dependency with this deduplication key, if their edge has no mark."""
-    return key is not None and key == task.deduplication_key
-
-
 def state_of(record: Any) -> dict[str, Any]:
     """Return what a pickle of a record holds. attrs adds no ``__getstate__`` to a class that uses `unpickle`."""
     return attrs.asdict(record, recurse=False)

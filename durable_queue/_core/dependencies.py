@@ -17,11 +17,11 @@ from durable_queue._core.ordering import advance
 from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
-from durable_queue._core.trees import is_successor, needs, reach, stopping_below, waits_for_turn, walk
+from durable_queue._core.trees import needs, reach, stopping_below, waits_for_turn, walk
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
 from durable_queue.letters import DeadReason
 from durable_queue.storage._ordering import indexed_key, is_expired, order_key
-from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus
+from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus, is_successor
 
 EDGES_PER_SLICE = 1000
 """How many dependencies a cascade examines between two checkpoints."""
@@ -81,7 +81,7 @@ class Blocked(NamedTuple):
 def state_for(dependent: StoredTask, dependency: str, state: DependencyState) -> DependencyState:
     """Return what the state of a dependency means for one dependent."""
     # Such an edge only orders the two tasks, so a failure must not cancel the new one.
-    if state.key is not None and state.did_not_complete and is_successor(dependent, dependency, state.key):
+    if state.did_not_complete and is_successor(dependent, dependency, state.key):
         return state._replace(status=TaskStatus.COMPLETED)
     return state
 

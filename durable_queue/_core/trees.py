@@ -11,12 +11,11 @@ from collections.abc import AsyncIterator, Callable, Collection, Container, Iter
 from operator import attrgetter
 from typing import NamedTuple
 
-from durable_queue._compat.records import guess_follows
 from durable_queue._core.batches import Batches
 from durable_queue._core.outputs import Records
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue.storage._ordering import order_key
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus, is_successor
 
 MAX_ANCESTORS = 100
 """How many owners of owners are followed."""
@@ -74,13 +73,6 @@ def needs(task: StoredTask, dependency: str) -> bool:
     with_default = task.tolerated if task.children is None else task.children.tolerated
     is_output = dependency in with_default and dependency not in task.turn and dependency not in task.behind
     return not task.outlasts and (is_output or not task.tolerates(dependency))
-
-
-def is_successor(task: StoredTask, dependency: str, key: str | None) -> bool:
-    """Whether a task only comes after a dependency that has the same deduplication `key`, however that one ends."""
-    if dependency in task.behind or dependency in task.turn:
-        return key is not None and key == task.deduplication_key and dependency in task.tolerated
-    return guess_follows(task, key)
 
 
 def waits_for_turn(task: StoredTask) -> bool:
