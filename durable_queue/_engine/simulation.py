@@ -36,8 +36,8 @@ class Pacer(Protocol):
     def drive_stop(self, stop: Coroutine[Any, Any, _T], /) -> Awaitable[_T]:
         """Do what `drive` does for a stop. A stop has to end in good order, so its errors are left to `raise_error`."""
 
-    def limit(self, call: Awaitable[_T], /) -> Awaitable[_T]:
-        """Raise if an operation waits too long for the clock, which it does not move."""
+    def limit(self, answer: Awaitable[_T], why: str, /, at_least: float = 0) -> Awaitable[_T]:
+        """Await an answer. Raise if the clock stands still for the patience, and for `at_least` real seconds."""
 
     def raise_error(self) -> None:
         """Raise the first error that the test has yet to get, if there is one."""

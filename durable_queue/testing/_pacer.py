@@ -26,15 +26,15 @@ from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
 from durable_queue._engine.attempts.backend import calling_backend, current_backend
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.notices import OUTLASTS_SIMULATED_TIMEOUT
+from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue.capabilities import Capability
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.health import RunState
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.testing._block import Block
-from durable_queue.testing._calls import within_patience
 from durable_queue.testing._endless import NO_TIMER, Endless, out_of_jumps, out_of_patience
-from durable_queue.testing._places import places_of
-from durable_queue.testing._programs import OUTRUNS_SUBPROCESS
+from durable_queue.testing._places import place_of
+from durable_queue.testing._programs import OUTRUNS_SUBPROCESS, has_subprocess
 from durable_queue.testing._quiet import Quiet
 from durable_queue.testing._reminder import Reminder
 from durable_queue.testing._threads import WatchedThreads
@@ -73,6 +73,8 @@ class QueuePacer:
         self._runaway = block.runaway
         self._last_to_raise: Attempt | None = None
         self._has_crashed = False
+        # What `ended_subprocesses` said at the last jump, if a timeout had passed and a subprocess was running.
+        self._ended_before: object = None
         # The close after an endless wait must neither raise again, nor wait as long again for a function that blocks.
         self._has_given_up = self._is_stalled = False
 
@@ -113,6 +115,9 @@ class QueuePacer:
         if self._block.note_error(attempt, error):
             self._last_to_raise = attempt
         self._runaway.note_failure(attempt.task)
+        # A subprocess that ends together with the attempt is most likely its own, and not a server of the test.
+        if attempt.has_timed_out and self._ended_before not in (None, ended_subprocesses()):
+            self._engine.registry.types[attempt.task.type].notices.warn(OUTRUNS_SUBPROCESS)
 
     # What waits call
 
@@ -123,11 +128,24 @@ class QueuePacer:
     def drive_stop(self, stop: Coroutine[Any, Any, T]) -> Awaitable[T]:
         return self._wait(stop, "stop", ())
 
-    def limit(self, call: Awaitable[T]) -> Awaitable[T]:
+    async def limit(self, answer: Awaitable[T], why: str, at_least: float = 0) -> T:
         # The call of a task is ended by the wait of the test. An error in the task might be lost.
         if self._block.patience is None or calling_backend() is not None:
-            return call
-        return within_patience(call, self._queue, self._block, self._block.patience)
+            return await answer
+        seconds, waiting, before = max(self._block.patience, at_least), asyncio.ensure_future(answer), None
+        try:
+            while before != (before := self._clock.monotonic()):
+                await asyncio.wait([waiting], timeout=seconds)
+                if waiting.done():
+                    return waiting.result()
+        finally:
+            if waiting.cancel():
+                # A request is withdrawn before its caller goes on.
+                await asyncio.wait([waiting])
+        raise QueueStateError(
+            f"the clock has not moved for {seconds:g} real seconds (patience); {why}. This call does not move the "
+            f"clock, so call advance before it. The call may still take effect. This is {self._clock!r}."
+        )
 
     def raise_error(self) -> None:
         self._block.raise_error()
@@ -210,13 +228,10 @@ class QueuePacer:
             self._clock.advance(CLEANUP_GRACE)
         self._quiet.renew_patience()
         self._let_worker_write()
-        places = places_of(
-            filter(self._turns.is_at_work, asyncio.all_tasks()),
-            self._threads.calls.copy().keys() - self._turns.sleeping_threads,
-        )
-        await self._give_up(
-            self._open_waits(), out_of_patience(patience, [one.id for one in self._quiet.working()], places)
-        )
+        working = [one.id for one in self._quiet.working()]
+        mains = [self._engine.slots.attempts[one].main_task for one in working]
+        places = {place for one in mains if (place := place_of(one, self._threads.awaited_by.get(one)))}
+        await self._give_up(self._open_waits(), out_of_patience(patience, working, sorted(places)))
 
     def _look_while_busy(self) -> None:
         if not self._takes_turns:
@@ -299,9 +314,8 @@ class QueuePacer:
         self._runaway.reset()
         self._is_held = self._takes_turns
         self._clock.advance(when - self._clock.now())
-        for attempt in self._engine.slots.running:
-            if attempt.has_timed_out and self._turns.has_subprocess(attempt.main_task):
-                self._engine.registry.types[attempt.task.type].notices.warn(OUTRUNS_SUBPROCESS)
+        has_timed_out = any(one.has_timed_out for one in self._engine.slots.running)
+        self._ended_before = ended_subprocesses() if has_timed_out and has_subprocess() else None
         return True
 
     async def _give_up(self, waits: list[_Wait], endless: Endless) -> None:

@@ -21,7 +21,6 @@ from durable_queue.errors import QueueStateError, TaskAlreadyExistsError
 from durable_queue.testing import _sleeps
 from durable_queue.testing._block import Block, ErrorClasses, add_note
 from durable_queue.testing._pacer import QueuePacer
-from durable_queue.testing._programs import subprocesses_noted
 from durable_queue.testing._stand_ins import SimulationError, StandIns
 from durable_queue.testing._turns import current_strand
 
@@ -148,7 +147,6 @@ def simulate(
         )
         undo.enter_context(replacements.in_direct_calls())
         undo.enter_context(_sleeps.sleeps_replaced_in(sleeps_in))
-        undo.enter_context(subprocesses_noted())
         open_simulations.append(block)
         undo.callback(open_simulations.remove, block)
         try:

@@ -43,18 +43,24 @@ class WatchedThreads(HandlerThreads):
 
     Attributes:
         calls: for each thread that runs a function, a future that is done once that function has ended.
+        awaited_by: for each asyncio task that waits for a function, the id of that function's thread.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.calls: dict[threading.Thread, Future[None]] = {}
+        self.awaited_by: dict[asyncio.Task[Any] | None, int] = {}
 
     async def run(self, function: Callable[[], Any], on_start: Callable[[], object] | None = None) -> Any:
+        caller = asyncio.current_task()
+
         def call() -> Any:
+            self.awaited_by[caller] = threading.get_ident()
             self.calls[threading.current_thread()] = uncancellable_future()
             try:
                 return function()
             finally:
+                self.awaited_by.pop(caller, None)
                 self.calls.pop(threading.current_thread()).set_result(None)
 
         return await super().run(call, on_start)

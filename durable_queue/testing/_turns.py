@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from datetime import timedelta
 from random import Random
-from subprocess import Popen
 from typing import Any
-from weakref import WeakKeyDictionary, ref
+from weakref import WeakKeyDictionary
 
 from durable_queue.clock import FakeQueueClock
 
@@ -31,7 +29,6 @@ class Strand:
         self.loop = asyncio.get_running_loop()
         self.rests = 0
         self.steps: list[Strand] = []
-        self.programs: list[ref[Popen[Any]]] = []
 
     @property
     def is_idle(self) -> bool:
@@ -68,27 +65,6 @@ class Turns:
         """Whether the attempt with this asyncio task is idle."""
         return main_task in self._attempts and self._attempts[main_task].is_idle
 
-    def has_subprocess(self, main_task: asyncio.Task[Any]) -> bool:
-        """Whether the attempt with this asyncio task has started a subprocess, and has not seen its end."""
-        programs = (
-            [one() for one in self._attempts[main_task].programs] if main_task in self._attempts else []
-        )
-        # Not `poll`, which would take the exit status away from asyncio.
-        return any(one is not None and one.returncode is None for one in programs)
-
-    def is_at_work(self, task: asyncio.Task[Any]) -> bool:
-        """Whether an asyncio task belongs to a strand that is not idle. Python 3.11 tells only of an attempt's own."""
-        if sys.version_info >= (3, 12):
-            strand = task.get_context().get(current_strand)
-        else:
-            strand = self._attempts.get(task)
-        return strand is not None and not (strand.is_idle or strand.steps)
-
-    @property
-    def sleeping_threads(self) -> list[threading.Thread]:
-        """The threads that have begun the sleeps under way."""
-        return list(self._sleeps.copy().values())
-
     @property
     def has_ready(self) -> bool:
         """Whether a strand waits for the turn."""
@@ -113,7 +89,6 @@ class Turns:
     async def step(self) -> AsyncIterator[None]:
         """Make the block a strand inside that of the caller."""
         outer, strand = current_strand.get() or Strand(self), Strand(self)
-        strand.programs = outer.programs
         token = current_strand.set(strand)
         outer.steps.append(strand)
         try:

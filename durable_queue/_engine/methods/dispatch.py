@@ -36,6 +36,9 @@ T = TypeVar("T")
 PROGRESS_SECONDS = 5.0
 """How long the consumer's answer about progress stays valid."""
 
+LEAST_PATIENCE = 2 * durable_queue.mailbox.REQUEST_TIMEOUT
+"""The real seconds that a simulation waits at least for an answer. A request that nobody takes has its own error."""
+
 
 class Dispatcher:
     """Sends this queue's operations, and carries out the requests of others.
@@ -68,8 +71,7 @@ class Dispatcher:
         ):
             self._calls.add(ended)
         try:
-            call, pacer = self._call(operation, check_open), self._parts.pacer
-            return await (call if pacer is None else pacer.limit(call))
+            return await self._call(operation, check_open)
         finally:
             self._calls.discard(ended)
             ended.set_result(None)
@@ -86,7 +88,11 @@ class Dispatcher:
         else:
             return answer
         await operation.prepare_request(self._target, self._storage)
-        return await self._send(operation, self._serve_if_possible)
+        sending = self._send(operation, self._serve_if_possible)
+        if self._parts.pacer is None:
+            return await sending
+        why = "the consumer has not answered a request, and may be waiting for its storage_retry_delay"
+        return await self._parts.pacer.limit(sending, why, at_least=LEAST_PATIENCE)
 
     def _run(
         self, operation: Operation[T], caller: Caller, request_id: str | None = None

@@ -135,9 +135,11 @@ class HandOffs:
             # The handler cannot wait for its own return; retrieve a later error so that asyncio does not log it.
             answer.add_done_callback(lambda done: done.cancelled() or done.exception())
             return True
-        if self._parts.pacer is not None and calling_task(self._parts.progress) is not None:
+        if (pacer := self._parts.pacer) is not None:
+            if calling_task(self._parts.progress) is None:
+                return await pacer.limit(answer, "the report of a hand-off waits until its function returns")
             # The other handler may sleep, and simulated time passes only while this one is idle too.
-            await self._parts.pacer.rest(answer)
+            await pacer.rest(answer)
         return await answer
 
     async def _decide(

@@ -1,6 +1,8 @@
 """What a test is told when its program keeps to real time (S33.3, S33.4, S12.7)."""
 
 import asyncio
+import os
+import re
 import subprocess
 import sys
 import threading
@@ -11,82 +13,100 @@ from unittest import mock
 import pytest
 from freezegun import freeze_time
 
-from durable_queue import FakeQueueClock, QueueStateError, TaskContext, task
+from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, QueueStateError, TaskContext, task
 from durable_queue.testing import FAKE_START, simulate
 from tests.testing.simulation import shop
+from tests.testing.simulation.patience import impatient
 from tests.testing.simulation.shop import HOUR, add, doze, make_queue, nap
 
 TODAY = datetime(2027, 1, 1, tzinfo=UTC)
 READS_ITS_INPUT = [sys.executable, "-S", "-c", "import sys; sys.stdin.read()"]
+needs_waitid = pytest.mark.skipif(
+    not hasattr(os, "waitid"), reason="only waitid tells of a running subprocess"
+)
 
 
-async def hanging_server():
-    await asyncio.sleep(HOUR)
-
-
-@task
-async def call_server() -> None:
-    await hanging_server()
-
-
-@task
-async def call_servers() -> None:
-    await asyncio.gather(hanging_server(), hanging_server())
-
-
-@pytest.mark.medium
-@pytest.mark.parametrize("function", [call_server, call_servers])
-def test_the_patience_names_the_coroutine_that_sleeps_in_real_time(function, seed):
-    """S33.3."""
-    name = "call_servers" if function is call_servers and sys.version_info < (3, 12) else "hanging_server"
-    with simulate(seed=seed, patience=0.1), make_queue(function, stop_grace=0) as queue:
-        task_id = queue.enqueue(function.bind())
-        with pytest.raises(QueueStateError, match=rf" in {name} \(module {__name__}, line \d+\)"):
-            queue.wait(task_id)
+async def error_of_patience(queue, clock, task_id, is_stuck):
+    """Let the queue work until an event is set, and return the message of a wait that begins after that."""
+    working = asyncio.create_task(queue.wait(task_id))
+    await asyncio.to_thread(is_stuck.wait, 60)
+    working.cancel()
+    await asyncio.wait([working])
+    with impatient(clock), pytest.raises(QueueStateError, match="patience") as caught:
+        await queue.wait(task_id)
+    return str(caught.value)
 
 
 @pytest.mark.medium
-def test_the_patience_names_the_thread_that_works_and_no_function_that_sleeps_on_the_clock(seed):
+@pytest.mark.parametrize(("is_gathered", "name"), [(False, "hanging_server"), (True, "call_server")])
+async def test_the_patience_names_the_coroutine_that_sleeps_in_real_time(is_gathered, name, seed):
     """S33.3."""
-    released = threading.Event()
+    is_stuck = threading.Event()
+
+    async def hanging_server():
+        is_stuck.set()
+        await asyncio.sleep(HOUR)
+
+    @task
+    async def call_server() -> None:
+        await (asyncio.gather(hanging_server()) if is_gathered else hanging_server())
+
+    with simulate(seed=seed) as clock:
+        async with DurableQueue(MemoryQueueStorage(), tasks=[call_server], stop_grace=0) as queue:
+            message = await error_of_patience(queue, clock, await queue.enqueue(call_server.bind()), is_stuck)
+
+    assert re.search(rf"works in \S+\.{name} \(module {__name__}, line \d+\)", message)
+
+
+@pytest.mark.medium
+async def test_the_patience_names_the_thread_that_works_and_no_function_that_sleeps_on_the_clock(seed):
+    """S33.3."""
+    is_stuck, released = threading.Event(), threading.Event()
 
     def hanging_disk():
+        is_stuck.set()
         released.wait()
 
     @task
     def save() -> None:
         hanging_disk()
 
-    with (
-        simulate(seed=seed, patience=0.4, sleeps_in=[shop]),
-        make_queue(save, max_concurrent_tasks=3) as queue,
-    ):
-        queue.enqueue_all([nap.bind(HOUR), doze.bind(HOUR)])
-        try:
-            with pytest.raises(QueueStateError, match=r"works in \S+\.hanging_disk \([^)]+\), and the clock"):
-                queue.wait(queue.enqueue(save.bind(), delay=1))
-        finally:
-            released.set()
+    with simulate(seed=seed, sleeps_in=[shop]) as clock:
+        async with DurableQueue(
+            MemoryQueueStorage(), tasks=[save, nap, doze], max_concurrent_tasks=3
+        ) as queue:
+            await queue.enqueue_all([nap.bind(HOUR), doze.bind(HOUR)])
+            task_id = await queue.enqueue(save.bind(), delay=1)
+            try:
+                message = await error_of_patience(queue, clock, task_id, is_stuck)
+            finally:
+                released.set()
+            await queue.drain()
+
+    assert re.search(r"works in \S+\.hanging_disk \([^)]+\), and the clock", message)
 
 
 @pytest.mark.medium
-def test_the_patience_names_a_late_import_and_its_advice_works():
+async def test_the_patience_names_a_late_import_and_its_advice_works():
     """S33.3."""
+    is_stuck = threading.Event()
 
     @task
     async def pause() -> None:
         import asyncio  # noqa: PLC0415 - as tenacity does
 
+        is_stuck.set()
         await asyncio.sleep(HOUR)
 
-    here = [sys.modules[__name__]]
-    with simulate(sleeps_in=here, patience=0.1), make_queue(pause, stop_grace=0) as queue:
-        task_id = queue.enqueue(pause.bind())
-        with pytest.raises(QueueStateError, match="imports time or asyncio inside a function"):
-            queue.wait(task_id)
+    with simulate(sleeps_in=[sys.modules[__name__]]) as clock:
+        async with DurableQueue(MemoryQueueStorage(), tasks=[pause], stop_grace=0) as queue:
+            message = await error_of_patience(queue, clock, await queue.enqueue(pause.bind()), is_stuck)
 
-    with simulate() as clock, mock.patch("asyncio.sleep", clock.sleep_async), make_queue(pause) as queue:
-        assert (queue.result(queue.enqueue(pause.bind())), clock.monotonic()) == (None, HOUR)
+    assert "imports time or asyncio inside a function" in message
+
+    with simulate() as clock, mock.patch("asyncio.sleep", clock.sleep_async):
+        async with DurableQueue(MemoryQueueStorage(), tasks=[pause]) as queue:
+            assert (await queue.result(await queue.enqueue(pause.bind())), clock.monotonic()) == (None, HOUR)
 
 
 @task(timeout=30, retries=1)
@@ -107,15 +127,14 @@ async def poll_program_of_asyncio() -> None:
 
 
 @pytest.mark.medium
+@needs_waitid
 @pytest.mark.parametrize("function", [poll_program, poll_program_of_asyncio])
 def test_a_timeout_that_outruns_a_subprocess_gets_one_warning(function, seed, caplog):
     """S33.4."""
-    original = subprocess.Popen.__init__
     with simulate(seed=seed, sleeps_in=[shop]), make_queue(function) as queue:
         assert queue.wait(queue.enqueue(function.bind())).status == "failed"
 
     assert sum("timeout in simulated time" in one for one in caplog.messages) == 1
-    assert subprocess.Popen.__init__ is original
 
 
 @pytest.mark.medium
@@ -132,6 +151,28 @@ def test_a_subprocess_that_has_ended_or_is_the_tests_own_gets_no_warning(caplog)
     with (
         simulate(sleeps_in=[shop]),
         subprocess.Popen(READS_ITS_INPUT, stdin=subprocess.PIPE),
+        make_queue(convert) as queue,
+    ):
+        assert queue.wait(queue.enqueue(convert.bind())).status == "failed"
+
+    assert "simulated time" not in caplog.text
+
+
+@pytest.mark.medium
+@needs_waitid
+def test_a_subprocess_that_cleans_up_after_the_timeout_gets_no_warning(caplog):
+    """S33.4."""
+
+    @task(timeout=30)
+    def convert() -> None:
+        shop.nap(HOUR)
+        subprocess.run(READS_ITS_INPUT, input=b"", check=True)
+        TaskContext.current().raise_if_cancelled()
+
+    # Earlier tests may have left subprocesses, such as the resource tracker of multiprocessing.
+    with (
+        mock.patch("os.waitid", side_effect=ChildProcessError),
+        simulate(sleeps_in=[shop]),
         make_queue(convert) as queue,
     ):
         assert queue.wait(queue.enqueue(convert.bind())).status == "failed"

@@ -1,20 +1,22 @@
 """Calls that wait for simulated time, and do not move the clock (S33.3)."""
 
 import asyncio
-from unittest import mock
 
 import pytest
 
-from durable_queue import DurableQueue, MemoryQueueStorage, QueueStateError, TaskContext, task
+from durable_queue import (
+    DurableQueue,
+    MemoryQueueStorage,
+    QueueInUseError,
+    QueueStateError,
+    TaskContext,
+    task,
+)
 from durable_queue.testing import FlakyStorage, advance, run_until_idle, simulate
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.testing.simulation import shop
+from tests.testing.simulation.patience import impatient
 from tests.testing.simulation.shop import add, make_queue
-
-
-def impatient(clock):
-    """Shorten the patience for one call, so that a slow disk cannot end the other waits of a test."""
-    return mock.patch.object(clock._simulation, "patience", 0.02)
 
 
 @task
@@ -80,7 +82,7 @@ def test_a_task_that_waits_for_its_report_lets_time_pass(seed):
 @pytest.mark.medium
 def test_a_request_whose_write_has_failed_ends_with_the_patience(seed, tmp_path, monkeypatch):
     """S33.3."""
-    monkeypatch.setattr("durable_queue.testing._endless.READ_WITHIN", 0)
+    monkeypatch.setattr("durable_queue._engine.methods.dispatch.LEAST_PATIENCE", 0)
     path = tmp_path / "tasks.db"
     storage = FlakyStorage(SqliteQueueStorage(path))
     with (
@@ -94,17 +96,33 @@ def test_a_request_whose_write_has_failed_ends_with_the_patience(seed, tmp_path,
             other.cancel(task_id)
         storage.clear()
 
-        assert queue.wait(task_id).status == "cancelled"
+
+@pytest.mark.medium
+def test_a_request_that_nobody_takes_keeps_its_own_error(tmp_path, monkeypatch):
+    """S33.3."""
+    monkeypatch.setattr("durable_queue.mailbox.REQUEST_TIMEOUT", 0.1)
+    monkeypatch.setattr("durable_queue._engine.methods.dispatch.Dispatcher.notice_requests", lambda _: None)
+    path = tmp_path / "tasks.db"
+    with simulate() as clock, make_queue(store=path) as queue, make_queue(store=path, start=False) as other:
+        task_id = queue.enqueue(add.bind(1), delay=3600)
+        with impatient(clock), pytest.raises(QueueInUseError, match="has not taken up"):
+            other.cancel(task_id)
 
 
 @pytest.mark.medium
-async def test_a_call_that_is_only_slow_outlasts_the_patience():
+async def test_a_report_outlasts_the_patience_while_the_clock_moves():
     """S33.3."""
-    storage = FlakyStorage(MemoryQueueStorage())
-    with simulate(patience=0.01):
-        queue = DurableQueue(storage, tasks=[add])
-        task_id = await queue.enqueue(add.bind(1))
-        asyncio.get_running_loop().call_later(0.05, storage.gate("apply").release)
+    with simulate(sleeps_in=[shop]) as clock:
+        async with DurableQueue(MemoryQueueStorage(), tasks=[submit]) as queue:
+            task_id = await queue.enqueue(submit.bind())
+            await run_until_idle(queue)
+            with impatient(clock):
+                report = asyncio.create_task(queue.complete_hand_off(task_id, reference="job"))
+                longer = asyncio.create_task(asyncio.sleep(0.1))
+                while not longer.done():
+                    clock.advance(1e-6)
+                    await asyncio.sleep(0)
 
-        assert await queue.cancel(task_id)
-        await queue.close()
+                assert not report.done()
+                with pytest.raises(QueueStateError, match="patience"):
+                    await report
