@@ -100,18 +100,14 @@ def _records(version: str, length: int, size: int) -> list[StoredTask]:
     return [make_task(f"t{n}", group=version, payload={"text": version * size}) for n in range(length)]
 
 
-def _die_after(seconds: float) -> None:
-    timer = threading.Timer(seconds, die)
-    timer.daemon = True  # otherwise an error would end as a kill
-    timer.start()
-
-
 async def _die_while_writing(
     open_storage: OpenStorage, versions: str, length: int, size: int, delay: float
 ) -> None:
     lists = [[Update(record) for record in _records(version, length, size)] for version in versions]
     async with open_storage() as storage:
-        _die_after(delay)
+        timer = threading.Timer(delay, die)
+        timer.daemon = True  # otherwise an error would end as a kill
+        timer.start()
         for changes in cycle(lists):
             await storage.apply(changes)
             if versions == _LARGE:
@@ -150,13 +146,19 @@ class _Outcomes(NamedTuple):
         return [*(Update(in_status(TaskStatus.COMPLETED, id_)) for id_ in self.ids), *entries]
 
     async def stored_parts(self, storage: QueueStorage) -> dict[str, bool]:
-        first = await storage.get(self.ids[0])
-        assert first is not None, "a stored task is gone"
-        parts = {"the outcome": first.status is TaskStatus.COMPLETED}
+        first = in_status(TaskStatus.RUNNING, self.ids[0])
+        # All at once, because an adapter may serve only the waiting reads between two writes.
+        record, entries, step = await asyncio.gather(
+            storage.get(first.id),
+            storage.get_entries([first.id]) if self.entry_bytes else asyncio.sleep(0),
+            storage.get_step(first, "mail") if self.has_steps else asyncio.sleep(0),
+        )
+        assert record is not None, "a stored task is gone"
+        parts = {"the outcome": record.status is TaskStatus.COMPLETED}
         if self.entry_bytes:
-            parts["its cache entry"] = bool(await storage.get_entries([first.id]))
+            parts["its cache entry"] = bool(entries)
         if self.has_steps:
-            parts["the deletion of its step"] = await storage.get_step(first, "mail") is None
+            parts["the deletion of its step"] = step is None
         return parts
 
     async def shows(self, storage: QueueStorage) -> bool:
@@ -165,11 +167,14 @@ class _Outcomes(NamedTuple):
         return False
 
 
-async def _die_while_completing(open_storage: OpenStorage, outcomes: _Outcomes, delay: float) -> None:
-    changes = outcomes.changes()
+async def _die_while_completing(open_storage: OpenStorage, outcomes: _Outcomes) -> None:
     async with open_storage() as storage:
-        _die_after(delay)
-        await storage.apply(changes)
+        writing = asyncio.create_task(storage.apply(outcomes.changes()))
+        # The test cannot look into a store that is not shared, so this process watches itself.
+        while Capability.SHARED not in capabilities_of(storage) and not writing.done():
+            if await outcomes.shows(storage):
+                die()
+        await writing
         die()
 
 
@@ -279,30 +284,14 @@ class KillsArea(ContractBase):
             has_cache = Capability.CACHE in has and not _compat.is_earlier(storage)
             size = min(_ENTRIES_BYTES, self.max_text_bytes) // length if has_cache else 0
             write = partial(is_killed_in, _die_while_completing, _needs_process(open_in_process))
-            timed, watched, *lists = (
-                _Outcomes([f"{letter}{n}" for n in range(length)], size, has_steps) for letter in "abcdef"
-            )
-            await timed.prepare(storage)
-            changes, began = timed.changes(), time.monotonic()
-            await storage.apply(changes)
-            early, late = 0.0, 2 * (time.monotonic() - began)
+            outcomes = _Outcomes([f"t{n}" for n in range(length)], size, has_steps)
+            await outcomes.prepare(storage)
+            # The kill comes as soon as any part of the list shows.
             if Capability.SHARED in has:
-                await watched.prepare(storage)
-                await write(watched, PATIENCE, kill_when=partial(watched.shows, storage))
-                await self._is_stored_whole(storage, watched)
-        # A list is torn between its first and its last commit, so each kill halves the time in which to look for those.
-        for outcomes in lists:
-            async with open_storage() as storage:
-                await outcomes.prepare(storage)
-            await write(outcomes, delay := (early + late) / 2)
-            async with open_storage() as storage:
-                early, late = (
-                    (early, delay) if await self._is_stored_whole(storage, outcomes) else (delay, late)
-                )
-
-    async def _is_stored_whole(self, storage: QueueStorage, outcomes: _Outcomes) -> bool:
-        """Return whether a list is stored; fail if only a part of it is."""
-        async with asyncio.timeout(PATIENCE + self.max_lease_seconds):
+                await write(outcomes, kill_when=partial(outcomes.shows, storage))
+        if Capability.SHARED not in has:
+            await write(outcomes)
+        async with open_storage() as storage, asyncio.timeout(PATIENCE + self.max_lease_seconds):
             parts = await outcomes.stored_parts(storage)
             if len(set(parts.values())) > 1:
                 # A server may have committed the list between two reads.
@@ -311,4 +300,3 @@ class KillsArea(ContractBase):
             f"a process was killed in apply, and only some parts of its list are stored: {parts}. A mail can then be "
             "sent twice. Write entries and delete steps in the transaction that writes the tasks."
         )
-        return all(parts.values())
