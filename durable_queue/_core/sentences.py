@@ -208,13 +208,17 @@ def render_group(group: GroupExplanation, why_unanswered: str | None = None) -> 
     return " ".join(parts)
 
 
+def is_retrying(task: StoredTask | Explanation) -> bool:
+    """Whether a task is to run again after an error, which is then worth naming. A postponed task has no attempts."""
+    return task.status is TaskStatus.RETRY_SCHEDULED and task.attempts > 0
+
+
 def _due_retry_sentences(explanation: Explanation, style: Style) -> list[str]:
     """Name the last error of a task or its cause, if no reason does so because the time of the retry has come."""
     sentences = []
     for task in filter(None, (explanation, explanation.cause)):
         is_named = any(reason.kind in (ReasonKind.RETRY, ReasonKind.PARKED) for reason in task.reasons)
-        # A postponed task has no attempts.
-        if task.status is TaskStatus.RETRY_SCHEDULED and task.attempts and task.failure and not is_named:
+        if is_retrying(task) and task.failure and not is_named:
             whose = "Its retry" if task is explanation else f"The retry of {_name(task.task_id, None, style)}"
             sentences.append(f"{whose} is due, after {_error_phrase(task, task.failure, style)}.")
     return sentences

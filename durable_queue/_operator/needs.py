@@ -39,8 +39,14 @@ class Needs:
 
     def is_stuck(self, task: StoredTask) -> bool:
         """Return whether none of the reasons applies to a task."""
-        is_outdated = task.id in self.outdated or cause_id(task) in self.outdated
-        return not (is_outdated or task.id in self.unneeded or task.id in self.tolerated)
+        return not (
+            _is_outdated(task, self.outdated) or task.id in self.unneeded or task.id in self.tolerated
+        )
+
+
+def _is_outdated(task: StoredTask, outdated: Collection[str]) -> bool:
+    """Whether a task is one of the outdated ones, or has ended because of one."""
+    return task.id in outdated or cause_id(task) in outdated
 
 
 async def needs_of(
@@ -68,7 +74,7 @@ async def count_outdated(queue: DurableQueue, pages: AsyncIterable[Collection[St
     async for tasks in pages:
         causes = await reader.get_many({id_ for task in tasks if (id_ := cause_id(task))})
         outdated = await search.among([*tasks, *causes.values()])
-        count += sum(task.id in outdated or cause_id(task) in outdated for task in tasks)
+        count += sum(_is_outdated(task, outdated) for task in tasks)
     return count
 
 

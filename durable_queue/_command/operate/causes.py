@@ -11,6 +11,7 @@ import attrs
 from durable_queue import StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import MAX_NAMED
 from durable_queue._command.operate.store import Store
+from durable_queue._core.sentences import is_retrying
 from durable_queue._operator.needs import Needs
 from durable_queue._operator.states import cause_id, state_of
 from durable_queue.storage._ordering import order_key
@@ -48,9 +49,8 @@ class Search:
         for status in (TaskStatus.FAILED, TaskStatus.CANCELLED):
             page = await self._newest(status)
             found += page + await self._older_examples(page)
-        found += await self._newest(TaskStatus.RETRY_SCHEDULED, with_failures=with_due_retries)
-        for status in (TaskStatus.RUNNING, TaskStatus.PENDING):
-            found += await self._newest(status)
+        for status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.RUNNING, TaskStatus.PENDING):
+            found += await self._newest(status, with_due_retries=with_due_retries)
         # A root cause is older than the tasks that it ended, which may fill the sample.
         roots = await self._store.records.get_many(set(filter(None, map(cause_id, found))))
         found += [task for task in roots.values() if state_of(task) in ("failed", "cancelled")]
@@ -85,14 +85,14 @@ class Search:
         ]
 
     async def _newest(
-        self, *statuses: TaskStatus, held: bool = False, with_failures: bool = False
+        self, *statuses: TaskStatus, held: bool = False, with_due_retries: bool = False
     ) -> list[StoredTask]:
         page = await self._store.page(statuses, held=held, newest_first=True, limit=SAMPLE)
         found = [
             task
             for task in page
             if category_of(task) not in ("ready", "running", "waiting")
-            or (with_failures and not task.is_postponed)
+            or (with_due_retries and is_retrying(task))
         ]
         self.is_sampled |= bool(found) and len(page) == SAMPLE
         return found
