@@ -182,8 +182,8 @@ HAS_NEW_TASKS = Notice(
 
 PURGE_FORGETS_CALLS = Notice(
     "purge",
-    "purge has deleted the cached results of that age, so cache_by forgets the calls of {} that ran before then, and "
-    "an equal call runs again; to keep those results, delete completed tasks with retention= instead",
+    "purge has deleted the cached results of that age. If any of them belonged to {}, which has cache_by, an equal "
+    "call runs again; to keep such results, delete completed tasks with retention= instead",
 )
 
 

@@ -127,7 +127,7 @@ async def test_a_purge_that_makes_cache_by_forget_warns_once(start, clock, caplo
         await queue.purge(older_than=HOUR)
 
     [warning] = caplog.messages
-    assert "cache_by forgets the calls of 'welcome'" in warning
+    assert "If any of them belonged to 'welcome'" in warning
     assert "retention=" in warning
 
 
@@ -152,4 +152,4 @@ async def test_the_consumer_warns_of_the_purge_of_another_process(programs, capl
     await consumer.result(await consumer.enqueue(welcome.bind("a")))
 
     assert await programs.answer(other.purge(older_than=0)) == 1
-    assert "cache_by forgets the calls of 'welcome'" in caplog.text
+    assert "If any of them belonged to 'welcome'" in caplog.text
