@@ -15,6 +15,7 @@ from durable_queue._core.family import Family, family_of
 from durable_queue._core.holding import is_held
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.ordering import failed_before, first_in_line, is_in_line
+from durable_queue._core.outdated import Bookmarks
 from durable_queue._core.precedence import Ahead, may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.rejoining import ordered_owner
@@ -79,6 +80,7 @@ class Situation:
         has_keyed_rate: whether a rate limit with keys applies to a type name.
         outage: why the cluster of a task cannot run it, or None.
         refused_writes: by task id, the failure of the storage that keeps its claim or outcome unwritten.
+        bookmarks: how far earlier explanations have searched for newer calls.
     """
 
     now: datetime
@@ -95,6 +97,7 @@ class Situation:
     has_keyed_rate: Callable[[str], bool] = lambda _: False
     outage: Callable[[StoredTask], ExplanationReason | None] = lambda _: None
     refused_writes: Mapping[str, ExplanationReason] = attrs.Factory(dict)
+    bookmarks: Bookmarks | None = None
 
 
 async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explanation:
@@ -107,7 +110,7 @@ async def explain(tx: Transaction, task_id: str, situation: Situation) -> Explan
     explained = await _explain(tx, task, situation)
     steps = await tx.step_names(task)
     earlier = await _first_failure_before(tx, task)
-    repair = await repair_of(tx, task)
+    repair = await repair_of(tx, task, situation.bookmarks)
     if earlier and earlier.id not in repair.retries:
         explained = attrs.evolve(explained, would_pass=earlier.id)
     dropped_start = await dropped_start_of(tx, repair.retries)

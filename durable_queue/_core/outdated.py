@@ -5,95 +5,32 @@ other arguments. A cancelled call outdates nothing, unless the same retry reopen
 outdated by a later one that has passed it (see `ordering`). The tree of an outdated task is outdated too.
 
 No storage has an index of the keys of ended tasks. A search therefore reads all later tasks, and remembers its result
-for the rest of the retry. An explanation is asked for again and again, so `LaterTasks` remembers how far it has read.
+for the rest of the retry. An explanation is asked for again and again, so its search leaves a bookmark for the next.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
-from datetime import datetime, timedelta
-from typing import Any, NamedTuple
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from typing import Any, NamedTuple, TypeAlias
 
 from durable_queue._core.operations import REOPENABLE, size_beside
 from durable_queue._core.ordering import passed_among
 from durable_queue._core.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._core.trees import parents_above, walk
 from durable_queue._util.json_text import Unordered
-from durable_queue.errors import CorruptRecordError
-from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.storage._ordering import order_key
+from durable_queue.storage._ordering import OrderKey, order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
-_ENDED_LAST = sorted(TaskStatus, key=lambda status: status.is_terminal)
-"""The order in which a search reads the statuses, so that it does not miss a task which ends meanwhile."""
+Bookmarks: TypeAlias = dict[frozenset[str], tuple[StoredTask, list[str]]]
+"""By the ids of some calls: the record after which their search goes on, and the ids of the tasks with their keys.
 
-_FEW_TASKS = 100
-"""So few records are simply read again."""
+Those records are read anew, so no retry, cancel or purge makes a bookmark wrong.
+"""
 
-_MOST_KEYS = 1_000
-_LIFETIME = timedelta(minutes=1)
-"""How many keys `LaterTasks` remembers, and for how long."""
-
-
-class _Reading:
-    """The ids of the tasks with one key, among all tasks from the place `start` to the record `end`."""
-
-    def __init__(self, first: StoredTask) -> None:
-        self.start, self.end, self.ids = order_key(first), _place_of(first), {first.id}
-
-
-class LaterTasks:
-    """Remembers for one queue which tasks have followed a replacing call with its key.
-
-    It keeps only ids and reads those records anew, so no retry, cancel or purge makes it wrong. A new task can get a
-    place among the tasks that were read already, because its caller has set its time. Such a task is found while it
-    is active, or through `note` if this queue has stored it, or else after a minute, when everything is read again.
-    """
-
-    def __init__(self) -> None:
-        self._readings: dict[str, _Reading] = {}
-        self._since: datetime | None = None
-
-    def note(self, key: str, task_id: str) -> None:
-        """Take in a replacing call that this queue has stored."""
-        if (reading := self._readings.get(key)) and len(reading.ids) <= READ_BATCH:
-            reading.ids.add(task_id)
-
-    async def of(self, tx: Transaction, call: StoredTask) -> Collection[StoredTask] | None:
-        """Return at least the later tasks that have the key of a call; None if they are too many to remember."""
-        key = str(call.deduplication_key)
-        if self._since is None or abs(tx.now - self._since) > _LIFETIME or len(self._readings) > _MOST_KEYS:
-            self._readings, self._since = {}, tx.now
-        reading = self._readings.get(key)
-        if reading is None or order_key(call) < reading.start:
-            reading = self._readings[key] = _Reading(call)
-        reading.ids.add(call.id)
-        start, ends, count = reading.end, [reading.end], 0
-        for status in _ENDED_LAST:
-            after = start
-            while len(reading.ids) <= READ_BATCH and (page := await tx.page(status, READ_BATCH, after)).last:
-                reading.ids.update(task.id for task in page.tasks if task.deduplication_key == key)
-                after, count = page.last, count + len(page.tasks)
-                await checkpoint()
-            ends.append(after)
-        if len(reading.ids) > READ_BATCH:
-            return None
-        if count > _FEW_TASKS:
-            reading.end = _place_of(max(ends, key=order_key))
-        with suppress(CorruptRecordError):
-            reading.ids.update([task.id for task in await tx.key_holders(key)])
-        return (await tx.get_many(list(reading.ids))).values()
-
-
-class Inquiry(Transaction):
-    """A transaction that is never written. Its searches use what earlier ones have read."""
-
-    def __init__(self, storage: StorageBoundary, now: datetime, later: LaterTasks) -> None:
-        super().__init__(storage, now)
-        self.later = later
+_OVERLAP = 100
+"""How many of the newest records stay after a bookmark. A call that is stored late gets a place among them."""
 
 
 class _Call(NamedTuple):
@@ -113,6 +50,8 @@ class OutdatedSearch:
         tx: where the tasks are read.
         is_chosen: whether the retry applies to a cancelled task.
         budget: about how many records may be read. A task counts as current if no newer call was found within it.
+        bookmarks: those of earlier searches, which this one uses and updates. It must then have no budget, and be
+            asked only once.
 
     Attributes:
         cost: how many records have been read.
@@ -123,9 +62,11 @@ class OutdatedSearch:
         tx: Transaction,
         is_chosen: Callable[[StoredTask], bool] = lambda _: False,
         budget: float = math.inf,
+        bookmarks: Bookmarks | None = None,
     ) -> None:
         self.cost = 0
         self._tx, self._is_chosen, self._budget = tx, is_chosen, budget
+        self._bookmarks = {} if bookmarks is None else bookmarks
         self._newer: dict[str, str] = {}
         self._seen: set[str] = set()
         self._searched_from: StoredTask | None = None
@@ -148,21 +89,14 @@ class OutdatedSearch:
         return {task.id: self._newer[task.id] for task in ended if task.id in self._newer}
 
     async def _compare(self, calls: Collection[StoredTask]) -> None:
-        first = min(calls, key=order_key)
-        # One search serves many calls better than a reading for each.
-        if isinstance(self._tx, Inquiry) and len(calls) == 1:
-            later = await self._tx.later.of(self._tx, first)
-            if later is not None:
-                self._newer.update(_outdated_of([self._call_of(task) for task in later if task.is_replacing]))
-                return
-        await self._compare_from(first)
-
-    async def _compare_from(self, first: StoredTask) -> None:
+        first, ids = min(calls, key=order_key), frozenset(call.id for call in calls)
         if self._has_read_all or (self._searched_from and order_key(self._searched_from) <= order_key(first)):
             return
         # The second search reads everything, so that there is never a third.
         self._has_read_all = self._searched_from is not None
-        after = self._searched_from = None if self._has_read_all else first
+        self._searched_from = None if self._has_read_all else first
+        after, known = self._bookmarks.get(ids, (self._searched_from, []))
+        keys, with_key, newest = {call.deduplication_key for call in calls}, set(known), list[OrderKey]()
         by_key: dict[str | None, dict[str, _Call]] = defaultdict(dict)
 
         def note(tasks: Collection[StoredTask | None]) -> None:
@@ -170,15 +104,31 @@ class OutdatedSearch:
                 if task and task.is_replacing:
                     by_key[task.deduplication_key][task.id] = self._call_of(task)
 
+        for start in range(0, len(known), READ_BATCH):
+            note((await self._tx.get_many(known[start : start + READ_BATCH])).values())
         note([first, *self._tx.records.values()])
-        for status in _ENDED_LAST:
-            page = await self._tx.page(status, READ_BATCH, after)
-            note(page.tasks)
-            while page.last and await self._spend(len(page.tasks)):
-                page = await self._tx.page(status, READ_BATCH, page.last)
-                note(page.tasks)
-        for calls in by_key.values():
-            self._newer.update(_outdated_of(calls.values()))
+        # The ended tasks come last, so that a task which ends meanwhile is not missed.
+        for status in sorted(TaskStatus, key=lambda status: status.is_terminal):
+            async for tasks in self._pages(status, after):
+                note(tasks)
+                # Also those that are no replacing calls, because one may yet take their place.
+                with_key.update(task.id for task in tasks if task.deduplication_key in keys)
+                # Only the past is settled: this clock may stand still, and that of another process may be ahead.
+                newest += (order_key(task) for task in tasks if task.created_at < self._tx.now)
+                newest = sorted(newest)[-_OVERLAP:]
+        for of_key in by_key.values():
+            self._newer.update(_outdated_of(of_key.values()))
+        if len(newest) == _OVERLAP:
+            created_at, sequence, task_id = newest[0]
+            place = StoredTask(id=task_id, type="-", created_at=created_at, sequence=sequence)
+            self._bookmarks[ids] = place, list(with_key)
+
+    async def _pages(self, status: TaskStatus, after: StoredTask | None) -> AsyncIterator[list[StoredTask]]:
+        page = await self._tx.page(status, READ_BATCH, after)
+        yield page.tasks
+        while page.last and await self._spend(len(page.tasks)):
+            page = await self._tx.page(status, READ_BATCH, page.last)
+            yield page.tasks
 
     def _call_of(self, task: StoredTask) -> _Call:
         digest = hash(
@@ -199,11 +149,6 @@ class OutdatedSearch:
         self.cost += records
         await checkpoint()
         return self.cost < self._budget
-
-
-def _place_of(task: StoredTask) -> StoredTask:
-    """Return a record that has the place of a task in the order, but none of its data."""
-    return StoredTask(id=task.id, type=task.type, created_at=task.created_at, sequence=task.sequence)
 
 
 def _outdated_of(calls: Collection[_Call]) -> Iterator[tuple[str, str]]:

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from durable_queue._core.family import MAX_CHILDREN, QUERY_COST, TooLargeError, ancestors_of
 from durable_queue._core.operations import REOPENABLE
-from durable_queue._core.outdated import OutdatedSearch
+from durable_queue._core.outdated import Bookmarks, OutdatedSearch
 from durable_queue._core.reopening import loses_time_at_retry, retries_for, retry
 from durable_queue._core.transaction import Transaction
 from durable_queue.errors import DependencyCycleError, TaskStateError
@@ -43,7 +43,7 @@ class _Trial(Transaction):
         return await super().get_many(ids)
 
 
-async def repair_of(tx: Transaction, task: StoredTask) -> Repair:
+async def repair_of(tx: Transaction, task: StoredTask, bookmarks: Bookmarks | None = None) -> Repair:
     """Return how to reopen a task; the transaction must not be written."""
     if task.status not in REOPENABLE:
         return Repair()
@@ -51,7 +51,7 @@ async def repair_of(tx: Transaction, task: StoredTask) -> Repair:
     cause_id = task.last_failure.cause_task_id if task.last_failure else None
     causes = await tx.get_many([cause_id] if cause_id else [])
     family = [task, *ancestors] if any(one.is_replacing or one.in_order for one in (task, *ancestors)) else []
-    outdated = await OutdatedSearch(tx).among([*family, *causes.values()])
+    outdated = await OutdatedSearch(tx, bookmarks=bookmarks).among([*family, *causes.values()])
     if newer := next((outdated[id_] for id_ in (task.id, *causes) if id_ in outdated), None):
         return Repair(outdated_by=newer)
     # From the top, because the retry of one leaf leaves the tree failed if another has failed too.

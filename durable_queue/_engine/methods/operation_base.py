@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import Any, ClassVar, Generic, TypeVar
 
-from durable_queue._core.outdated import LaterTasks
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.writer import Caller, Writer
@@ -29,7 +28,6 @@ class Target:
         self.parts, self.writer = parts, writer
         self.queries, self.hand_offs, self.waits = queries, hand_offs, waits
         self.outdated_calls = OutdatedCalls(parts)
-        self.later_tasks = LaterTasks()
 
 
 class Operation(Generic[T]):

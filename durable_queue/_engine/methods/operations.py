@@ -61,13 +61,6 @@ class Replace(Operation[str]):
     call: StoredTask
     max_delay: timedelta | None
 
-    async def run(self, target: Target, caller: Caller) -> str:
-        def written(task_id: str) -> None:
-            self.written(target.parts)
-            target.later_tasks.note(str(self.call.deduplication_key), task_id)
-
-        return await caller.change(self.decide, written)
-
     async def decide(self, tx: Transaction) -> str:
         return await replacing.replace(tx, self.call, self.max_delay)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from durable_queue._core.outdated import OutdatedSearch
+from durable_queue._core.outdated import Bookmarks, OutdatedSearch
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import parents_above
 from durable_queue._engine.loop.parts import Parts
@@ -21,7 +21,7 @@ _MOST_READS = 50_000
 
 _CHEAP_READS = 200
 _REUSE_SECONDS = 60.0
-"""How long a search that was not cheap serves further retries. Otherwise a loop of retries would be quadratic."""
+"""How long a search that was not cheap serves further retries or explanations. Otherwise a loop would be quadratic."""
 
 
 def _outdates(task_id: str, earlier_id: str) -> Notice:
@@ -43,14 +43,15 @@ def _lacks_key(parent_id: str, holder_id: str) -> Notice:
 
 
 class OutdatedCalls:
-    """The warnings of one queue object."""
+    """The warnings of one queue object, and what it remembers of its searches for newer calls."""
 
     def __init__(self, parts: Parts) -> None:
         self._clock, self._storage = parts.clock, parts.storage
         # Not those of the registry, because a program can retry and cancel tasks without registering their functions.
         self._notices: dict[str, Notices] = {}
         self._search: OutdatedSearch | None = None
-        self._search_expires = 0.0
+        self._search_expires = self._bookmarks_expire = 0.0
+        self._bookmarks: Bookmarks = {}
         self._unchecked: list[list[StoredTask]] = []
         self._is_checking = False
         # The parents above the last retried child, if none is a replacing call. A wide parent is slow to read.
@@ -89,6 +90,12 @@ class OutdatedCalls:
             self._search = OutdatedSearch(Transaction(self._storage, self._clock.now()), budget=_MOST_READS)
             self._search_expires = now + _REUSE_SECONDS
         return self._search
+
+    def recent_bookmarks(self) -> Bookmarks:
+        """Return the bookmarks for an explanation. They are dropped each minute, so that they cannot pile up."""
+        if (now := self._clock.monotonic()) >= self._bookmarks_expire:
+            self._bookmarks, self._bookmarks_expire = {}, now + _REUSE_SECONDS
+        return self._bookmarks
 
     async def check_cancel(self, tx: Transaction, task_id: str) -> None:
         """Warn if a replacing call has been cancelled, and an earlier call of its key waits for its next attempt."""

@@ -13,7 +13,7 @@ import attrs
 from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.labels import with_short
-from durable_queue._core.outdated import Inquiry
+from durable_queue._core.outdated import Bookmarks
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import microseconds
@@ -60,16 +60,17 @@ async def explain_here(
     is_elsewhere: bool = False,
 ) -> _Explained:
     """Explain a task or a group; `is_elsewhere` if another program runs it, so the types here say nothing."""
-    situation = _situation(target.parts)
+    situation = _situation(target.parts, target.outdated_calls.recent_bookmarks())
     if is_elsewhere:
         situation = attrs.evolve(
             situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
         )
-    tx = Inquiry(target.parts.storage, situation.now, target.later_tasks)
-    return await target.writer.read(rule(tx, subject, situation))
+    return await target.writer.read(
+        rule(Transaction(target.parts.storage, situation.now), subject, situation)
+    )
 
 
-def _situation(parts: Parts) -> Situation:
+def _situation(parts: Parts, bookmarks: Bookmarks) -> Situation:
     now = parts.clock.now()
     limits = parts.slots.limits()
 
@@ -96,6 +97,7 @@ def _situation(parts: Parts) -> Situation:
         has_keyed_rate=parts.limiter.has_keyed_rate,
         outage=parts.outages.reason_for,
         refused_writes=_refused_writes(parts),
+        bookmarks=bookmarks,
     )
 
 

@@ -6,14 +6,14 @@ import attrs
 import pytest
 
 from durable_queue import Save, StoredTask, TaskStatus
-from durable_queue._core import outdated
 from durable_queue._core.transaction import Transaction
 from durable_queue.testing import FAKE_START
 from tests.engine.common import atomic_only, memory_only
 from tests.engine.methods.test_outdated_calls import Notes
 
 OTHERS = 120
-AHEAD = FAKE_START + timedelta(hours=1)
+OVERLAP = 100
+SECOND = timedelta(seconds=1)
 
 
 @pytest.fixture
@@ -37,16 +37,21 @@ def reads(monkeypatch):
     return found
 
 
-async def explained_failure(notes, storage, function="upload"):
-    """Return a failed call that was explained once. Its later tasks come from a process whose clock is ahead."""
-    old = await notes.save("old", function)
-    others = (
-        StoredTask(id=f"other {n}", type="other", status=TaskStatus.COMPLETED, created_at=AHEAD, sequence=n)
-        for n in range(OTHERS)
-    )
-    await storage.apply(list(map(Save, others)))
-    assert await newer_than(notes, old) is None
-    return old
+@pytest.fixture
+def explained_failure(notes, storage, clock):
+    """Returns a failed call that was explained once, after another process had stored many tasks."""
+
+    async def make(function="upload", *, others_at=FAKE_START + SECOND, before_others=None):
+        old = await notes.save("old", function)
+        if before_others:
+            await before_others()
+        other = StoredTask(id="-", type="other", status=TaskStatus.COMPLETED, created_at=others_at)
+        await storage.apply([Save(attrs.evolve(other, id=f"o{n}", sequence=100 + n)) for n in range(OTHERS)])
+        clock.advance(2 * SECOND)
+        assert await newer_than(notes, old) is None
+        return old
+
+    return make
 
 
 async def newer_than(notes, task_id):
@@ -55,25 +60,25 @@ async def newer_than(notes, task_id):
 
 async def store_call(storage, old, **fields):
     """Store a newer call as another process would."""
-    await storage.save(attrs.evolve(await storage.get(old), id="new", payload={"text": "new"}, **fields))
+    await storage.save(attrs.evolve(await storage.get(old), id="recent", payload={"text": "new"}, **fields))
 
 
 @atomic_only
 @pytest.mark.parametrize("function", ["upload", "publish"])
-async def test_the_later_tasks_are_read_once(notes, storage, reads, function):
+async def test_only_the_newest_tasks_are_read_again(notes, explained_failure, reads, function):
     """S6.16."""
-    old = await explained_failure(notes, storage, function)
+    old = await explained_failure(function)
     assert len(reads) >= OTHERS
     reads.clear()
 
     assert await newer_than(notes, old) is None
-    assert reads == []
+    assert len(reads) < OVERLAP
 
 
 @atomic_only
-async def test_the_answer_follows_a_new_call_its_cancel_its_retry_and_its_deletion(notes, storage):
+async def test_the_answer_follows_a_new_call_its_cancel_its_retry_and_its_deletion(notes, explained_failure):
     """S6.16."""
-    old, queue = await explained_failure(notes, storage), notes.queue
+    old, queue = await explained_failure(), notes.queue
 
     new = await notes.save("new", delay=5)
     assert await newer_than(notes, old) == new
@@ -87,9 +92,21 @@ async def test_the_answer_follows_a_new_call_its_cancel_its_retry_and_its_deleti
 
 
 @memory_only
-async def test_a_call_that_ends_between_two_explanations_is_found_at_an_earlier_place(notes, storage):
+async def test_the_answer_follows_a_task_that_lies_before_the_bookmark(notes, explained_failure):
+    """S6.16: a replacing call takes the place of a plain task of its key."""
+    old = await explained_failure(before_others=lambda: notes.save("plain", replace=False, delay=60))
+
+    new = await notes.save("new", delay=60)
+    assert await newer_than(notes, old) == new
+    await notes.queue.cancel(new)
+    assert await newer_than(notes, old) is None
+
+
+@memory_only
+@pytest.mark.parametrize("seconds", [2, 3600], ids=["the clock stands still", "their clock is ahead"])
+async def test_a_new_call_is_found_before_tasks_that_are_not_in_the_past(notes, explained_failure, seconds):
     """S6.16."""
-    old = await explained_failure(notes, storage)
+    old = await explained_failure(others_at=FAKE_START + seconds * SECOND)
 
     new = await notes.save("new")
 
@@ -98,51 +115,25 @@ async def test_a_call_that_ends_between_two_explanations_is_found_at_an_earlier_
 
 @atomic_only
 @pytest.mark.parametrize(
-    ("status", "created_at", "seconds"),
-    [
-        (TaskStatus.COMPLETED, AHEAD + timedelta(seconds=1), 0),
-        (TaskStatus.WAITING, AHEAD - timedelta(seconds=1), 0),
-        (TaskStatus.COMPLETED, AHEAD - timedelta(seconds=1), 61),
-    ],
-    ids=["at the end", "earlier and active", "earlier and ended"],
+    ("passed_by", "seconds"), [(0, 0), (OVERLAP - 1, 0), (OTHERS, 60)], ids=["last", "late", "very late"]
 )
-async def test_a_call_that_another_process_has_stored_is_found(
-    notes, storage, clock, status, created_at, seconds
+async def test_a_call_of_another_process_is_found(
+    notes, explained_failure, storage, clock, passed_by, seconds
 ):
     """S6.16."""
-    old = await explained_failure(notes, storage)
+    old = await explained_failure()
+    place = {"created_at": FAKE_START + SECOND, "sequence": 100 + OTHERS - 1 - passed_by}
 
-    await store_call(storage, old, status=status, created_at=created_at)
-    clock.advance(timedelta(seconds=seconds))
+    await store_call(storage, old, status=TaskStatus.COMPLETED, **place)
+    clock.advance(seconds * SECOND)
 
-    assert await newer_than(notes, old) == "new"
+    assert await newer_than(notes, old) == "recent"
 
 
 @memory_only
-async def test_an_earlier_call_of_the_key_is_compared_with_the_tasks_between(notes, storage):
+async def test_an_earlier_call_of_the_key_is_compared_with_the_tasks_between(notes, explained_failure):
     """S6.16."""
     oldest = await notes.save("oldest")
-    old = await explained_failure(notes, storage)
+    old = await explained_failure()
 
     assert await newer_than(notes, oldest) == old
-
-
-@memory_only
-async def test_a_key_with_too_many_tasks_to_remember_is_searched(notes, storage, monkeypatch):
-    """S6.16."""
-    monkeypatch.setattr(outdated, "READ_BATCH", 2)
-    old, *_, newest = [await notes.save(f"text {number}") for number in range(6)]
-
-    assert [await newer_than(notes, old) for _ in range(2)] == [newest, newest]
-
-
-@memory_only
-async def test_only_so_many_keys_are_remembered(notes, storage, reads, monkeypatch):
-    monkeypatch.setattr(outdated, "_MOST_KEYS", 1)
-    old = await explained_failure(notes, storage)
-    await newer_than(notes, await notes.save("text", deduplication_key="another note"))
-    reads.clear()
-
-    await newer_than(notes, old)
-
-    assert len(reads) >= OTHERS
