@@ -94,6 +94,10 @@ class ReadyCache:
         else:
             self.clear()
 
+    def first_known(self, task_type: str) -> StoredTask | None:
+        """Return the first task of a type among those that were read ahead, or None. This needs no read."""
+        return next((task for task in self._order if task.type == task_type), None)
+
     async def _get_of_types(
         self, now: datetime, limit: int, skipped: AbstractSet[str], types: Collection[str]
     ) -> list[StoredTask]:

@@ -34,6 +34,7 @@ from durable_queue._engine.methods.operation_base import Target
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.tree_counts import TreeCounts
 from durable_queue._engine.methods.waits import Waits
+from durable_queue._engine.notices import WAITS_FOR_DEFAULT_SLOT
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.runner_host import EngineHost
 from durable_queue._util.loops import call_in
@@ -112,19 +113,20 @@ class Engine(Parts):
             raise TypeError(f"{task_type.name!r} has {on}, and {refusal}")
         if task_type.is_plain:
             check_synchronous(self.hooks.middleware, task_type.name)
-        given_runner = runner
         if runner is not None:
             if not task_type.is_plain:
                 raise TypeError(
                     "run_in is for plain functions; a coroutine function runs in the queue's event loop"
                 )
+            if runner.watches_hand_offs:
+                # A call on a cluster holds no slot, so one slot is enough for any `max_concurrent`.
+                task_type.notices.given.add(WAITS_FOR_DEFAULT_SLOT.topic)
             if self.pacer is not None and runner.watches_hand_offs:
                 # Nobody can tell when a call on a cluster works, so a simulation runs it in a thread.
                 runner = None
             else:
                 runner.check(self._host, task_type)
         self.limiter.add_type(task_type)
-        self.slots.note_type(task_type, given_runner)
         self.runners.assign(task_type.name, runner, self._host)
         self.services.cache.note_type(task_type)
 

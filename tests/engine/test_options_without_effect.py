@@ -5,6 +5,7 @@ import inspect
 import math
 import sqlite3
 from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -19,7 +20,7 @@ from durable_queue import (
 )
 from durable_queue.testing import advance
 from durable_queue_sqlite import SqliteEnqueuer
-from tests.engine.common import HOUR, MINUTE, memory_only, run_all, settle, tries
+from tests.engine.common import HOUR, MINUTE, atomic_only, memory_only, run_all, settle, tries
 from tests.engine.handlers import fail, succeed
 from tests.helpers.support import Other, Work
 from tests.helpers.waiting import eventually
@@ -91,6 +92,7 @@ async def start_first_of(queue, script, tasks):
     await settle()
 
 
+@atomic_only
 @pytest.mark.parametrize("arrives_later", [False, True])
 async def test_a_task_that_waits_only_for_the_default_slot_gets_one_warning(
     queue, script, caplog, arrives_later
@@ -98,10 +100,12 @@ async def test_a_task_that_waits_only_for_the_default_slot_gets_one_warning(
     """S14.1."""
     queue.register(Work, script, max_concurrent=8)
     await start_first_of(queue, script, [Work(0)] if arrives_later else [Work(0), Work(1)])
-    await eventually(lambda: len(caplog.messages) == (0 if arrives_later else 1))
+    if arrives_later:
+        assert caplog.messages == []
+        await queue.enqueue(Work(1))
+    await eventually(lambda: caplog.messages)
 
     await queue.enqueue(Work(2))
-    await eventually(lambda: caplog.messages)
     await settle()
 
     assert len(warnings(caplog, "give the queue a higher max_concurrent_tasks")) == 1
@@ -148,6 +152,19 @@ async def test_a_deduplication_key_explains_the_wait_only_if_it_is_the_same(
     await settle()
 
     assert len(caplog.messages) == count
+
+
+@memory_only
+async def test_looking_for_a_task_that_waits_for_the_slot_costs_no_read(queue, storage, script, caplog):
+    """S14.1."""
+    queue.register(Work, script, max_concurrent=8)
+    await start_first_of(queue, script, [Work(0)])
+
+    with mock.patch.object(storage, "get_ready", wraps=storage.get_ready) as get_ready:
+        await queue.enqueue(Work(1), delay=HOUR)
+        await settle()
+
+    assert (get_ready.call_count, caplog.messages) == (0, [])
 
 
 # A `cancel` that a coroutine never sees

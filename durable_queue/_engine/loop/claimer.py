@@ -126,6 +126,20 @@ class Claimer:
         elif ahead.why == "earlier_run" and task.schedule is not None:
             task_type.notices.warn(notices.schedule_waits_for_retry(task.schedule.name, other.id))
 
+    async def warn_of_default_slot(self) -> None:
+        """Warn if a type asks for several slots, and its next task waits only because one of its tasks has the slot."""
+        parts, notice = self._parts, notices.WAITS_FOR_DEFAULT_SLOT
+        for running in [attempt.task for attempt in parts.slots.running if parts.status.may_claim]:
+            task_type = parts.registry.types.get(running.type)
+            if task_type is None or task_type.max_concurrent in (None, 1):
+                continue
+            has_warned = notice.topic in task_type.notices.given
+            task = None if has_warned else self._ready.cache.first_known(running.type)
+            if task is not None and not parts.slots.limits().obstacles(task):
+                tx = Transaction(parts.storage, parts.clock.now())
+                if await self._ready.precedence.ahead_of(tx, task, [running]) is None:
+                    task_type.notices.warn(notice)
+
     async def _complete_hits(self, tx: Transaction, batch: Batch) -> bool:
         """Complete the cached tasks that are next in turn; return whether the next transaction may find more."""
         # After a refused write, tasks are tried one by one.

@@ -18,7 +18,7 @@ from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
-from durable_queue._engine.attempts.runner import Runner, Runners
+from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.limits.meter import Meter
@@ -26,7 +26,6 @@ from durable_queue._engine.loop.task_log import log_not_interrupted
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notices import NOT_INTERRUPTED, RETRIED_AFTER_EXPIRY
 from durable_queue._engine.registry.registry import Registry
-from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import TimerHandle
 from durable_queue.retry import ENDLESS
@@ -48,7 +47,6 @@ class Slots:
         most: the largest value that `count` can have until the next `fix_count`.
         tuner: changes `count` until `fix_count` is called; None if the queue was made with a number.
         is_default: whether the application has left the number of slots alone, so that there is one.
-        concurrent_types: the names of the types whose `max_concurrent` asks for several slots.
         attempts: those that hold a slot, by task id.
         ended: those of them that have an outcome which no batch has taken.
         interrupted: the ids of the tasks that a stop has interrupted since the start, once their outcomes are stored.
@@ -83,7 +81,6 @@ class Slots:
             self.count, self.most = wanted.min, wanted.max
             self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_tuned_count)
         self.is_default = is_default
-        self.concurrent_types: set[str] = set()
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.interrupted: list[str] = []
@@ -127,13 +124,6 @@ class Slots:
         """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""
         staying = set(self.attempts.values()).difference(ending)
         return self._services.limiter.limits([attempt.task for attempt in staying])
-
-    def note_type(self, task_type: TaskType, runner: Runner | None) -> None:
-        """Note whether a type that is being registered asks for several slots. A task on a cluster needs none."""
-        if (task_type.max_concurrent or 1) > 1 and not (runner and runner.watches_hand_offs):
-            self.concurrent_types.add(task_type.name)
-        else:
-            self.concurrent_types.discard(task_type.name)
 
     def fix_count(self, count: int) -> None:
         """Have exactly this many slots from now on; safe to call from any thread."""

@@ -16,10 +16,7 @@ from __future__ import annotations
 
 from durable_queue._core.children import conclude_with
 from durable_queue._core.dependencies import leaves_inputs, settle
-from durable_queue._core.precedence import may_have_to_wait
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.transitions import changed
-from durable_queue._engine import notices
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.claimer import Claimer
 from durable_queue._engine.loop.parts import Parts
@@ -225,23 +222,10 @@ class Worker:
             await parts.timers.read_bounds()
             while parts.outages.has_changed and status.is_started:
                 await parts.outages.publish()
-            if parts.slots.concurrent_types and parts.slots.is_default:
-                await self._warn_if_only_slot_is_taken()
+            if parts.limiter.is_limited and parts.slots.is_default:
+                await self._claimer.warn_of_default_slot()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             parts.failed.back_off(error)
         else:
             if status.is_started:
                 parts.timers.arm(can_claim=self._claimer.free_slots() > 0)
-
-    async def _warn_if_only_slot_is_taken(self) -> None:
-        """Warn if the next task of the running type lacks nothing but a slot, although that type asks for several."""
-        parts, slots, notice = self._parts, self._parts.slots, notices.WAITS_FOR_DEFAULT_SLOT
-        running = next((one.task for one in slots.running if one.task.type in slots.concurrent_types), None)
-        task_type = running and parts.registry.types.get(running.type)
-        if not (running and task_type and slots.may_claim) or notice.topic in task_type.notices.given:
-            return
-        for task in await parts.storage.get_ready(parts.clock.now(), 1, types={running.type}):
-            has_same_key = task.deduplication_key and task.deduplication_key == running.deduplication_key
-            may_follow_another = has_same_key or may_have_to_wait(changed(task, deduplication_key=None))
-            if not (may_follow_another or slots.limits().obstacles(task)):
-                task_type.notices.warn(notice)
