@@ -701,7 +701,7 @@ class DurableQueue:
             graph: the tasks and their dependencies.
             key: makes the call safe to repeat, from any process. Every node then needs a name, because its id is made
                 from the key and the name. While a task with any of these ids is stored, the call stores nothing.
-                The log then names the nodes that you have added or renamed, because those get no task.
+                The log then warns of nodes that have no task, such as those that you have added since.
             group: the group of the nodes that have no group of their own.
 
         Returns:

@@ -279,13 +279,13 @@ def cache_skips_effect(option: str) -> Notice:
 
 
 def nodes_have_no_task(names: list[str], *, is_confidential: bool) -> Notice:
-    """For nodes of a graph whose key is in use by an earlier form of that graph."""
+    """For nodes that have no task, in a graph of which other nodes are stored."""
     shown = ", ".join(map(repr, names[:_MOST_NODES])) + (", ..." if len(names) > _MOST_NODES else "")
     return Notice(
         "edited graph",
-        f"nodes of {{}} get an id but no task ({len(names) if is_confidential else shown}), because enqueue_graph "
-        "stores nothing while a task of the graph's key is stored; if you have added or renamed them, give the graph "
-        "a new key, or enqueue them in a graph of their own",
+        f"nodes of {{}} get an id but no task ({len(names) if is_confidential else shown}); they were deleted, or "
+        "added since the graph was stored under its key. If they have never run, enqueue them in a graph of their "
+        "own, because a new key would run all other nodes again",
     )
 
 

@@ -278,6 +278,22 @@ async def test_nodes_that_a_purge_has_deleted_get_no_warning(make_queue, caplog)
 
 
 @memory_only
+async def test_the_warning_is_true_of_a_deleted_node_that_looks_like_an_added_one(make_queue, caplog):
+    """S2.13."""
+    queue = make_queue(work=succeed, other=fail)
+    graph = graph_of("north")
+    graph.add(Other(), name="south")
+    await queue.enqueue_graph(graph, key="edition")
+    await run_all(queue)
+    await queue.purge()
+
+    await queue.enqueue_graph(graph, key="edition")
+
+    [warning] = warnings(caplog, "no task ('north'); they were deleted, or added since")
+    assert "If they have never run" in warning
+
+
+@memory_only
 async def test_nodes_that_the_retention_has_deleted_get_no_warning(make_queue, clock, caplog):
     """S2.13."""
     queue = make_queue(work=succeed, retention=HOUR)

@@ -86,11 +86,12 @@ async def warn_if_graph_is_edited(
     retention: timedelta | None,
     is_confidential: bool,
 ) -> None:
-    """Warn of the nodes of an admitted graph with a key that have no task, unless their tasks may have been deleted."""
+    """Warn of the nodes of an admitted graph with a key that have no task."""
     nodes = {draft.record.id: draft for draft in drafts if draft.is_keyed}
     stored = await tx.get_many(nodes)
     missing = {task_id: draft for task_id, draft in nodes.items() if task_id not in stored}
-    # A graph that is cleaned up loses its nodes one by one. A dependency on a missing node shows that it was stored.
+    # A program may enqueue its unchanged graph at each start, while the finished nodes are deleted one by one. The age
+    # of the graph tells of that. An enqueuer knows no retention, and has only a dependency on a missing node to go by.
     if not missing or any(
         not missing.keys().isdisjoint(task.depends_on)
         or (retention is not None and tx.now - task.created_at >= retention)
