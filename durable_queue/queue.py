@@ -135,14 +135,9 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
     """Have each public coroutine method open the queue's own storage, and raise its errors without our frames."""
 
     def guarded(method: Callable[..., Awaitable[Any]], *, opens: bool) -> Callable[..., Awaitable[Any]]:
-        # The other methods that store tasks take ``**options``, and check the names themselves.
-        checks_keywords = method.__name__ in ("enqueue_graph", "schedule")
-
         @wraps(method)
         async def guard(self: DurableQueue, *args: Any, **options: Any) -> Any:
             try:
-                if checks_keywords:
-                    check_keywords(options, method)
                 if self._own_storage is not None and opens:
                     await self._open_own_storage()
                 return await method(self, *args, **options)
@@ -158,17 +153,19 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
     return kind
 
 
-def _noting_keywords(init: _Init) -> _Init:
-    """Have the constructor check the names of its keywords, and note them: a default looks like a given value."""
+def _seeing_keywords(init: _Init) -> _Init:
+    """Act on which keywords the constructor is given. Its body cannot see that, and its defaults are public."""
+    known = {"storage", *(init.__kwdefaults__ or ())}
 
     @wraps(init)
-    def noting(self: DurableQueue, *args: Any, **options: Any) -> None:
+    def construct(self: DurableQueue, *args: Any, **options: Any) -> None:
         with without_our_frames:
-            check_keywords(options, init)
-        self._given_keywords = frozenset(options)
-        init(self, *args, **options)
+            check_keywords(options, known, init.__qualname__)
+        init(self, *args, **{"rerun_interrupted": None, **options})
+        if "max_concurrent_tasks" not in options:
+            self._engine.slots.mark_default()
 
-    return cast(_Init, noting)
+    return cast(_Init, construct)
 
 
 @_guard_public_coroutines
@@ -244,9 +241,8 @@ class DurableQueue:
     """
 
     _own_storage: OwnStorage | None = None
-    _given_keywords: frozenset[str] = frozenset()
 
-    @_noting_keywords
+    @_seeing_keywords
     def __init__(
         self,
         storage: QueueStorage | str | os.PathLike[str],
@@ -317,13 +313,12 @@ class DurableQueue:
             converter=converter,
             id_generator=id_generator,
             max_concurrent_tasks=max_concurrent_tasks,
-            has_default_slot="max_concurrent_tasks" not in self._given_keywords,
             max_tasks_per_process=max_tasks_per_process,
             process_initializer=process_initializer,
             resolve_type=resolve_type,
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
-            rerun_interrupted=rerun_interrupted if "rerun_interrupted" in self._given_keywords else None,
+            rerun_interrupted=rerun_interrupted,
             storage_retry_delay=storage_retry_delay,
             standby=standby,
             starts_on_entry=start,

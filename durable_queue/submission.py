@@ -36,7 +36,7 @@ from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.simulation import default_clock
 from durable_queue._options.enqueue import EnqueueOptions as EnqueueOptions
 from durable_queue._options.enqueue import SharedOptions as SharedOptions
-from durable_queue._util.checks import check_kind, check_known
+from durable_queue._util.checks import check_kind
 from durable_queue._util.loops import run_sync
 from durable_queue.calls import Call
 from durable_queue.changes import Preconditions, WriteConflictError
@@ -287,7 +287,6 @@ class Submitter:
         """
         if self._queue is not None:
             raise QueueStateError("the types are those of the queue that was given; register this one there")
-        check_known(options, {"handler", *RegisterOptions.__annotations__}, "register")
         declared = declared_options(task_class, options)
         # Where a handler runs is of no concern to an enqueue.
         declared.pop("run_in", None)

@@ -84,15 +84,8 @@ def check_option_names(options: Mapping[str, Any], allowed: type) -> None:
         raise _unknown_option("unexpected option", unknown, allowed.__annotations__)
 
 
-def check_keywords(given: Iterable[str], function: Callable[..., Any]) -> None:
-    """Raise TypeError for a keyword that a method has no parameter for. Unlike Python, say where it belongs."""
-    code = function.__code__
-    names = code.co_varnames[1 : code.co_argcount + code.co_kwonlyargcount]
-    check_known(given, names, function.__qualname__)
-
-
-def check_known(given: Iterable[str], known: Collection[str], call: str) -> None:
-    """Raise TypeError for a keyword of the function `call` that is not known."""
+def check_keywords(given: Iterable[str], known: Collection[str], call: str) -> None:
+    """Raise TypeError for a keyword that the function `call` does not know. Unlike Python, say where it belongs."""
     if unknown := set(given).difference(known):
         raise _unknown_option(f"{call}() got an unexpected keyword argument", unknown, known)
 

@@ -6,7 +6,6 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeVar, Unpack
 
-from durable_queue import DurableQueue
 from durable_queue.clock import Duration
 from durable_queue.submission import RegisterOptions
 
@@ -38,8 +37,7 @@ def options(
     """
     known = {"cron", "every", "timezone", *RegisterOptions.__annotations__}
     if unknown := options.keys() - known:
-        name = min(unknown)
-        raise TypeError(f"unexpected option {name!r}; {_home_of(name)}known are {', '.join(sorted(known))}")
+        raise TypeError(f"unexpected option {min(unknown)!r}; known are {', '.join(sorted(known))}")
     if timezone is not None and cron is None:
         raise ValueError("timezone= says how cron= is read; give cron= too, or leave timezone= out")
 
@@ -57,15 +55,6 @@ def options(
         return function
 
     return decorate
-
-
-def _home_of(name: str) -> str:
-    """Return the words that say where a site writes an option which `options` does not take; empty if nowhere."""
-    if name in ("priority", "queue_name", "backend", "takes_context"):
-        return f"it belongs to Django's @task({name}=...); "
-    if name in inspect.signature(DurableQueue).parameters:
-        return 'it belongs to the queue, so write it in "OPTIONS" of the setting TASKS; '
-    return ""
 
 
 def options_of(function: Callable[..., Any]) -> dict[str, Any]:

@@ -104,10 +104,8 @@ class Settings:
             )
         given: Mapping[str, Any] = backends[0].options
         if unknown := given.keys() - _QUEUE_OPTIONS - _SITE_OPTIONS:
-            name, known = min(unknown), ", ".join(sorted(_QUEUE_OPTIONS | _SITE_OPTIONS))
-            is_of_task = name in RegisterOptions.__annotations__
-            home = f"it belongs to a task, as in @options({name}=...); " if is_of_task else ""
-            raise ImproperlyConfigured(f"TASKS has the unknown option {name!r}; {home}known are {known}")
+            known = ", ".join(sorted(_QUEUE_OPTIONS | _SITE_OPTIONS))
+            raise ImproperlyConfigured(f"TASKS has the unknown option {min(unknown)!r}; known are {known}")
         self._given = given
         self.alias: str = backends[0].alias
         self.database: str = given.get("database", DEFAULT_DB_ALIAS)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._operator.display import visible
-from durable_queue._util.checks import check_kind, check_known
+from durable_queue._util.checks import check_keywords, check_kind
 from durable_queue.calls import Call, Output, declaration_of
 from durable_queue.errors import (
     QueueClosedError,
@@ -124,7 +124,7 @@ def _check_options(fresh: object, progress: object, options: Mapping[str, Any]) 
             raise TypeError(f"run takes no {name}, because {reason}")
     if given := options.keys() - _REFUSED_OPTIONS.keys():
         of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
-        check_known(given, {"fresh", "progress", *of_queue}, "run")
+        check_keywords(given, {"fresh", "progress", *of_queue}, "run")
 
 
 class Session:

@@ -9,7 +9,6 @@ from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, TaskG
 from durable_queue._options.enqueue import QueueEnqueueOptions
 from durable_queue._options.register import RegisterOptions
 from durable_queue._util.option_homes import HOMES
-from durable_queue.submission import Submitter
 from tests.engine.common import memory_only
 from tests.engine.handlers import succeed
 from tests.helpers.support import Work
@@ -30,12 +29,9 @@ def send() -> None:
         (lambda queue: queue.enqueue_all([send.bind()], retries=3), OF_FUNCTION),
         (lambda queue: queue.enqueue_all([send.bind()], key="k"), ".options(key=...)"),
         (lambda queue: queue.enqueue_chain([send.bind()], retries=3), OF_FUNCTION),
-        (lambda queue: queue.enqueue_graph(TaskGraph(), priority=1), OF_CALL),
         (lambda queue: queue.enqueue(send.bind(), every=60), "queue.schedule(name, call, every=...)"),
-        (lambda queue: queue.schedule("mail", send.bind(), every=60, retries=3), OF_FUNCTION),
         (lambda queue: queue.register(send, priority=1), OF_CALL),
         (lambda queue: queue.handler(Work, priority=1)(succeed), OF_CALL),
-        (lambda _: Submitter().register(send, priority=1), OF_CALL),
         (lambda _: TaskGraph().add(send.bind(), retries=3), OF_FUNCTION),
         (lambda _: send.bind().options(retries=3), OF_FUNCTION),
         (lambda _: task(priority=1), OF_CALL),
@@ -61,9 +57,6 @@ def test_run_names_itself_and_the_options_that_it_takes():
 async def test_parameters_may_still_be_given_by_name():
     queue = DurableQueue(storage=MemoryQueueStorage())
     queue.register(task_class=Work, handler=succeed)
-
-    await queue.schedule(name="work", task=Work(), every=60)
-    assert await queue.enqueue_graph(graph=TaskGraph()) == {}
     await queue.close()
 
 

@@ -63,7 +63,6 @@ class Options(NamedTuple):
     converter: cattrs.Converter | None
     id_generator: Callable[[], str] | None
     max_concurrent_tasks: int | AdaptiveConcurrency
-    has_default_slot: bool
     max_tasks_per_process: int | None
     process_initializer: Callable[[], object] | None
     resolve_type: Callable[[str], object] | None
@@ -173,7 +172,6 @@ class Parts(ABC):
         )
         self.slots = slots = Slots(
             options.max_concurrent_tasks,
-            is_default=options.has_default_slot,
             status=status,
             registry=registry,
             services=self.services,

@@ -60,7 +60,6 @@ class Slots:
         self,
         wanted: int | AdaptiveConcurrency,
         *,
-        is_default: bool,
         status: RunStatus,
         registry: Registry,
         services: Services,
@@ -80,7 +79,7 @@ class Slots:
 
             self.count, self.most = wanted.min, wanted.max
             self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_tuned_count)
-        self.is_default = is_default
+        self.is_default = False
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.interrupted: list[str] = []
@@ -124,6 +123,10 @@ class Slots:
         """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""
         staying = set(self.attempts.values()).difference(ending)
         return self._services.limiter.limits([attempt.task for attempt in staying])
+
+    def mark_default(self) -> None:
+        """Note that the queue was made without a number of slots."""
+        self.is_default = True
 
     def fix_count(self, count: int) -> None:
         """Have exactly this many slots from now on; safe to call from any thread."""

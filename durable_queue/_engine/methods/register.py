@@ -82,11 +82,12 @@ def declared_options(task_class: object, given: Mapping[str, Any]) -> dict[str, 
 
 def with_declared_options(register: _Register) -> _Register:
     """Apply `declared_options` to the method `register`, which cannot tell a default from a given value."""
+    known = {"handler", *(register.__kwdefaults__ or ())}
 
     @wraps(register)
     def registering(self: object, task_class: object, *args: Any, **options: Any) -> None:
         with without_our_frames:
-            check_keywords(options, register)
+            check_keywords(options, known, register.__qualname__)
             register(self, task_class, *args, **declared_options(task_class, options))
 
     return cast(_Register, registering)

@@ -27,7 +27,6 @@ def test_a_right_site_passes_its_checks_and_migrate_makes_its_file(project):
         ("OPTIONS['dsn'] = 'dbname=shop'", "E001) the option 'dsn' of TASKS needs"),
         ("OPTIONS.update(shared=True, path='a.db')", "E001) the option 'shared' of TASKS needs"),
         ("TASKS['default']['path'] = 'a.db'", "has the unknown key 'path'"),
-        ("OPTIONS['retries'] = 3", "it belongs to a task, as in @options(retries=...)"),
         (
             "DATABASES['logs'] = DATABASES['default'] | {'OPTIONS': {}}",
             'to the OPTIONS of DATABASES["logs"]',

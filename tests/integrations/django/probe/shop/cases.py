@@ -200,8 +200,6 @@ class Mistakes(TestCase):
 
     def test_wrong_options_are_refused_where_they_stand(self):
         self.assertRaisesMessage(TypeError, "unexpected option 'retry'", options, retry=3)
-        self.assertRaisesMessage(TypeError, "Django's @task(priority=...)", options, priority=1)
-        self.assertRaisesMessage(TypeError, "of the setting TASKS", options, max_concurrent_tasks=8)
         self.assertRaisesMessage(TypeError, "write @task first", options(retries=3), jobs.echo)
         self.assertRaisesMessage(ValueError, "give cron= too", options, every=60, timezone="UTC")
 
