@@ -6,18 +6,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, ParamSpec, TypeGuard, TypeVar
-
-from durable_queue.storage import QueueStorage
-from durable_queue.storage._boundary import StorageBoundary
+from typing import TYPE_CHECKING, TypeGuard
 
 if TYPE_CHECKING:
     from durable_queue.postgres import PostgresQueueStorage
     from durable_queue_sqlite import SqliteQueueStorage
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 def is_address(place: object) -> TypeGuard[str]:
@@ -69,17 +62,3 @@ class OwnStorage:
         async with self._turn:
             self.is_open = False
             await self.storage.close()
-
-
-class OpeningBoundary(StorageBoundary):
-    """The boundary of an own storage for a reader that does not pass through a method of the queue."""
-
-    def __init__(self, inner: QueueStorage, open_first: Callable[[], Awaitable[None]]) -> None:
-        super().__init__(inner)
-        self._open_first = open_first
-
-    async def forward(
-        self, name: str, method: Callable[_P, Awaitable[_T]], /, *args: _P.args, **options: _P.kwargs
-    ) -> _T:
-        await self._open_first()
-        return await super().forward(name, method, *args, **options)

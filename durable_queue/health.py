@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import platform
 import sys
-from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping
+from collections.abc import Mapping
 from datetime import datetime, timedelta
 from enum import Enum
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import attrs
 
@@ -18,7 +18,7 @@ from durable_queue.clock import SystemQueueClock
 from durable_queue.letters import DeadLetter as DeadLetter
 from durable_queue.letters import DeadReason as DeadReason
 from durable_queue.letters import ReplayResult as ReplayResult
-from durable_queue.tasks import TaskStatus, format_instant
+from durable_queue.tasks import format_instant
 
 __all__ = [
     "AttemptDurations",
@@ -389,19 +389,3 @@ class DrainResult:
     waiting: int
     handed_off: int
     held: int
-
-
-if TYPE_CHECKING:
-    # Programs use the counts as a dict[TaskStatus, int], as a dict[str, int], and index them with either kind of key.
-    # Only a dict[Any, int] allows all that, so these classes add that a loop over it yields statuses.
-    class _OverStatuses(Iterable[TaskStatus]): ...
-
-    class _Counts(_OverStatuses, dict[Any, int]):
-        def __iter__(self) -> Iterator[TaskStatus]: ...
-        def keys(self) -> KeysView[TaskStatus]: ...  # type: ignore[override]
-        def items(self) -> ItemsView[TaskStatus, int]: ...  # type: ignore[override]
-
-    # `Any` lets a program assign an ordinary dict to the same variable.
-    StatusCounts: TypeAlias = _Counts | Any
-else:
-    StatusCounts = dict[TaskStatus, int]

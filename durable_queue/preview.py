@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from datetime import datetime, timedelta
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from durable_queue._core import cancelling, holding, operations
 from durable_queue._core.reopening import Chosen, retry
@@ -30,9 +30,12 @@ class Preview:
     consumer's lock nor write permission.
     """
 
-    def __init__(self, storage: QueueStorage, now: datetime) -> None:
+    def __init__(
+        self, storage: QueueStorage, now: datetime, *, _open: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
         boundary = storage if isinstance(storage, StorageBoundary) else StorageBoundary(storage)
         self._tx = Transaction(boundary, now)
+        self._open = _open
 
     @property
     def changes(self) -> Mapping[str, StoredTask | None]:
@@ -99,19 +102,23 @@ class Preview:
         for status in operations.purgeable(statuses):
             after = None
             while True:
-                count, after = await operations.purge_batch(
-                    self._tx, status, not_after=not_after, after=after
+                count, after = await self._try(
+                    operations.purge_batch(self._tx, status, not_after=not_after, after=after)
                 )
                 total += count
                 if after is None:
                     break
         return total
 
-    async def _try(self, rule: Awaitable[_T]) -> _T:
+    async def _try(self, rule: Coroutine[Any, Any, _T]) -> _T:
         mark = len(self._tx.journal)
         try:
+            if self._open is not None:
+                await self._open()
             return await rule
         except BaseException:
+            # Python would warn of a rule that was never awaited because the storage did not open.
+            rule.close()
             self._tx.undo(mark)
             raise
 

@@ -50,6 +50,7 @@ from durable_queue._engine.methods.enqueue import (
     run_factory,
 )
 from durable_queue._engine.methods.operation_base import Operation
+from durable_queue._engine.methods.queries import StatusCounts
 from durable_queue._engine.methods.register import (
     RegisterOptions,
     handler_decorator,
@@ -71,7 +72,7 @@ from durable_queue._options.enqueue import (
     wants_to_replace,
 )
 from durable_queue._options.register import FIRST_VERSION
-from durable_queue._own_storage import OpeningBoundary, OwnStorage
+from durable_queue._own_storage import OwnStorage
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -97,7 +98,7 @@ from durable_queue.events import QueueEvent
 from durable_queue.functions import TaskFunction
 from durable_queue.gates import ManualGate
 from durable_queue.graph import TaskGraph, graph_nodes
-from durable_queue.health import Consumer, ProgressReport, QueueHealth, StatusCounts
+from durable_queue.health import Consumer, ProgressReport, QueueHealth
 from durable_queue.health import DrainResult as DrainResult
 from durable_queue.health import RunState as RunState
 from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
@@ -1442,10 +1443,11 @@ class DurableQueue:
         """Return a `Preview` for dry runs. Its methods, such as ``cancel``, tell what they would change."""
         from durable_queue.preview import Preview
 
-        storage = self._engine.storage
-        if self._own_storage is not None and not (self._own_storage.is_open or self.is_closed):
-            storage = OpeningBoundary(storage.inner, self._open_own_storage)
-        return Preview(storage, self._engine.clock.now())
+        async def open_storage() -> None:
+            if not self.is_closed:
+                await self._open_own_storage()
+
+        return Preview(self._engine.storage, self._engine.clock.now(), _open=open_storage)
 
     # Hand-offs
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Awaitable, Collection
+from collections.abc import Awaitable, Collection, ItemsView, Iterable, Iterator, KeysView
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import attrs
 
@@ -23,6 +23,20 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
     from durable_queue._engine.methods.replies import Reply
+
+    # Programs use the counts as a dict[TaskStatus, int], as a dict[str, int], and index them with either kind of key.
+    # Only a dict[Any, int] allows all that, so these classes add that a loop over it yields statuses.
+    class _OverStatuses(Iterable[TaskStatus]): ...
+
+    class _Counts(_OverStatuses, dict[Any, int]):
+        def __iter__(self) -> Iterator[TaskStatus]: ...
+        def keys(self) -> KeysView[TaskStatus]: ...  # type: ignore[override]
+        def items(self) -> ItemsView[TaskStatus, int]: ...  # type: ignore[override]
+
+    # `Any` lets a program assign an ordinary dict to the same variable.
+    StatusCounts: TypeAlias = _Counts | Any
+else:
+    StatusCounts = dict[TaskStatus, int]
 
 
 class Queries:
