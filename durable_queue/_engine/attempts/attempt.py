@@ -79,7 +79,12 @@ from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
-from durable_queue._engine.notices import IGNORES_CANCEL, OUTLASTS_TIMEOUT, REPEATED_AFTER_SIGNAL
+from durable_queue._engine.notices import (
+    IGNORES_CANCEL,
+    OUTLASTS_TIMEOUT,
+    REPEATED_AFTER_SIGNAL,
+    RETRIED_AFTER_EXPIRY,
+)
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import open_simulations, stand_in_for
 from durable_queue._engine.threads import ThreadedExit
@@ -97,6 +102,7 @@ from durable_queue.errors import (
     UnknownTaskTypeError,
 )
 from durable_queue.outcomes import Completed, Failed, HandedOff, Outcome, Parked, Postponed, Requeued
+from durable_queue.retry import ENDLESS
 from durable_queue.tasks import StoredTask, kind_of
 
 Report: TypeAlias = Callable[[Transaction], Outcome]
@@ -313,6 +319,12 @@ class Attempt:
         if task_type is None or task_type.handler is None:
             raise UnknownTaskTypeError(no_handler(self.task.type))
         task = self.task
+        is_late_retry = (
+            task.expires_at is not None and task.attempts > 1 and task.updated_at >= task.expires_at
+        )
+        # Other retries end soon, but these may be far later than their author expects.
+        if is_late_retry and (task.in_order or task.retry_policy.max_attempts == ENDLESS):
+            task_type.notices.warn(RETRIED_AFTER_EXPIRY)
         takes_outputs = task_type.signature and task.takes_outputs
         results = await services.argument_results(task) if takes_outputs else None
         instance = task_type.decode(task, results)

@@ -11,7 +11,7 @@ recovers them. An outcome that such an attempt brings later is dropped.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import TYPE_CHECKING
 
 from durable_queue._core.transaction import Transaction, checkpoint
@@ -24,11 +24,10 @@ from durable_queue._engine.limits.limiter import ClaimLimits
 from durable_queue._engine.limits.meter import Meter
 from durable_queue._engine.loop.task_log import log_not_interrupted
 from durable_queue._engine.loop.timers import Timers
-from durable_queue._engine.notices import NOT_INTERRUPTED, RETRIED_AFTER_EXPIRY
+from durable_queue._engine.notices import NOT_INTERRUPTED
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import TimerHandle
-from durable_queue.retry import ENDLESS
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
@@ -151,8 +150,6 @@ class Slots:
         attempt = self.attempts[task.id] = Attempt(
             task, self._types.get(task.type), self._runners.by_type.get(task.type), self._services, self
         )
-        if task.expires_at is not None and _is_late_retry(task, task.expires_at) and task.type in self._types:
-            self._types[task.type].notices.warn(RETRIED_AFTER_EXPIRY)
         if self.tuner is not None:
             self.tuner.started(len(self.attempts))
         if self.is_exiting or not self._status.may_call_handlers:
@@ -276,9 +273,3 @@ class Slots:
     def _end_suspension(self) -> None:
         self._suspension, self.seems_to_exit = None, False
         self._wake()
-
-
-def _is_late_retry(claimed: StoredTask, deadline: datetime) -> bool:
-    """Whether a claim is a retry after the deadline, of a task that may be far later than its author expects."""
-    may_be_far_later = claimed.in_order or claimed.retry_policy.max_attempts == ENDLESS
-    return may_be_far_later and claimed.attempts > 1 and claimed.updated_at >= deadline
