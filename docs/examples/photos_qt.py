@@ -67,7 +67,7 @@ class Window(QtWidgets.QWidget):
         self.follow(self.queue.enqueue(call, name="Album", group=key, deduplication_key=key))
 
     def cancel(self) -> None:
-        cancelling = self.queue.begin(self.queue.asynchronous.cancel(self.job))
+        cancelling = self.queue.begin(self.queue.asynchronous.cancel(self.job, force=True))
         cancelling.add_done_callback(lambda future: future.result())  # logs errors
 
     def follow(self, job: str) -> None:

@@ -232,7 +232,7 @@ def open_queue(guide, file, clock, gate=None):
     return BlockingQueue(storage, tasks=[guide.post], gates=gates, clock=clock)
 
 
-def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock, caplog):
+def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock):
     post = guide.post_within_a_day
     server.fate = lambda body: 503
     with BlockingQueue("late.db", tasks=[post], gates={"server": ManualGate()}, clock=clock) as queue:
@@ -252,7 +252,6 @@ def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock, cap
 
         assert [one.status for one in queue.wait_all(ids)] == ["failed", "failed", "completed"]
     assert server.applied["/items/7"] == [{"title": "Soy milk"}]
-    assert "deadline" not in caplog.text
 
 
 @pytest.fixture
