@@ -1167,6 +1167,9 @@ class DurableQueue:
         The task loses the deadline that `expires_in` or `expires_at` has set. The log warns if the task is outdated by
         a newer call with `replace=True`. A task with `in_order` keeps its place.
 
+        A task cannot be retried while an active task has its key. The exception is a parent whose key an earlier task
+        has. That parent is retried, and waits for the earlier task.
+
         A task that has never started keeps its `delay` or `run_at`. There is one exception: the task with this id
         starts at once if it was cancelled by its id or by its group, unless a dependency had cancelled it before.
 
@@ -1187,7 +1190,7 @@ class DurableQueue:
         Raises:
             TaskNotFoundError: no task with this id is stored.
             TaskStateError: the task cannot be retried, and nothing has changed. Either the task is not failed,
-                cancelled or waiting for a retry. Or an active task has the key of a task that would be retried. Or a
+                cancelled or waiting for a retry. Or a task that would be retried cannot have its key. Or a
                 dependency did not complete, which with `causes` matters only if the dependency was deleted. Or a task
                 with `in_order`, or one of its children, would run out of order.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
@@ -1208,9 +1211,9 @@ class DurableQueue:
         """Retry the failed and cancelled tasks of a group. This undoes `cancel_group`.
 
         The call first waits for running tasks of the group that were asked to stop. Then it retries the tasks together,
-        with the dependents outside the group that ended because of them. It skips a task if an active task has its key,
-        if one of its dependencies did not complete, or if it is outdated by a newer call with `replace` or `in_order`.
-        A task that has never started keeps its `delay` or `run_at`.
+        with the dependents outside the group that ended because of them. It skips a task that cannot have its key (see
+        `retry`), that has a dependency which did not complete, or that is outdated by a newer call with `replace` or
+        `in_order`. A task that has never started keeps its `delay` or `run_at`.
 
         Args:
             group: the name of the group.
@@ -1242,6 +1245,9 @@ class DurableQueue:
         As with `retry`, a task keeps its id and its keys. An effect that was recorded under its `idempotency_key` is
         therefore found again.
 
+        With `reason`, a task with `in_order` is retried even if it passes an earlier failure of its group. The log
+        warns of that. Use `retry_group` to retry such tasks in their order.
+
         Args:
             task_id: the id of any task that `retry` accepts.
             reason: a reason, instead of an id. The tasks that are now dead letters for this reason are retried in
@@ -1250,8 +1256,8 @@ class DurableQueue:
 
         Returns:
             How many tasks were retried. With `reason`, the result also says which tasks were skipped and why. A task is
-            skipped if an active task has its key, if a dependency did not complete, or if it is outdated by a newer
-            call with `replace` or `in_order`.
+            skipped if it cannot have its key (see `retry`), if a dependency did not complete, or if it is outdated by
+            a newer call with `replace` or `in_order`.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
