@@ -31,7 +31,7 @@ POLL_EVERY = timedelta(milliseconds=500)
 QUICK_POLLS, QUICK_POLL_EVERY = 30, timedelta(milliseconds=50)
 """The polls after a request: a caller often has several, and each would wait for a whole `POLL_EVERY`."""
 
-PAUSE_PER_POLL, LONGEST_PAUSE = 4, timedelta(seconds=5)
+PAUSE_PER_POLL, LONGEST_PAUSE = 4, timedelta(minutes=1)
 """On a slow storage, the pause is so many times as long as a poll, up to a limit.
 
 The poll and the two reads that follow it have to fit in. Otherwise the queue is never idle, and `drain` never returns.

@@ -26,7 +26,7 @@ class Far(ForwardingStorage):
         return await method(*args, **options)
 
 
-@pytest.mark.parametrize("seconds", [0.3, 0.6, 1.5])
+@pytest.mark.parametrize("seconds", [0.3, 1.5, 3])
 async def test_drain_returns_on_a_slow_shared_storage(make_queue, storage, seconds):
     """S7.8."""
     far = Far(storage, clock := SeemsReal())
@@ -45,7 +45,7 @@ async def test_drain_returns_on_a_slow_shared_storage(make_queue, storage, secon
     [
         (SeemsReal, [0.1, 0.1], 0.5),
         (SeemsReal, [0.25, 0.25], 1),
-        (SeemsReal, [60, 60], 5),
+        (SeemsReal, [60, 60], 60),
         (SeemsReal, [0, 60], 0.5),
         (SeemsReal, [60, 60, 0], 0.5),
         (FakeQueueClock, [60, 60], 0.5),
