@@ -204,6 +204,11 @@ def were_attempts_reset(task: StoredTask) -> bool:
     return task.attempts_reset or guess_attempts_reset(task)
 
 
+def predecessors_of(task: StoredTask) -> frozenset[str]:
+    """Return the dependencies in `behind` that only have to end, however they end."""
+    return task.behind & task.tolerated
+
+
 def is_successor(task: StoredTask, dependency: str, key: str | None) -> bool:
     """Whether a dependency, whose deduplication key is `key`, is an earlier holder that a task only comes after."""
     if key is None or key != task.deduplication_key:
@@ -368,8 +373,8 @@ class StoredTask:
         inherits_group: whether it got its group from the task that it was stored for, and not by name.
         turn: for an input, the dependencies that it has only because its user has them.
         has_turn_time: whether its `next_attempt_at` is that of its user.
-        behind: the dependencies that it must not run beside. Those that are also in `tolerated` only have to end. The
-            others have its deduplication key, and had failed or were cancelled when the caller named them.
+        behind: the dependencies that it must not run beside. As a rule they only have to end, and are in `tolerated`
+            too. One that is not in `tolerated` has to complete: the caller has named a failed task of the same key.
         outlasts: for a task with a `deduplication_key` or `in_order` that is about to end, the active tasks of its
             tree. It stays active until they have ended.
         held_with_owner: whether it is held only with an owner or a spawner, or through a group that it has inherited.
@@ -527,7 +532,7 @@ class StoredTask:
     @property
     def added_dependencies(self) -> frozenset[str]:
         """The dependencies that only say when it may start: `turn`, and those of `behind` that only have to end."""
-        return self.turn | (self.behind & self.tolerated) if self.behind else self.turn
+        return self.turn | predecessors_of(self) if self.behind else self.turn
 
     @property
     def own_dependencies(self) -> tuple[str, ...]:

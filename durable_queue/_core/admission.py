@@ -37,7 +37,7 @@ from durable_queue.errors import (
 from durable_queue.events import TaskEnqueued
 from durable_queue.storage import freeze, thaw
 from durable_queue.storage._ordering import dependencies_first
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask, TaskStatus, predecessors_of
 
 _NOT_STORED = frozenset({None})
 _ACTIVE = DependencyState(TaskStatus.WAITING, "")
@@ -454,7 +454,7 @@ def _names_in_order(linked: Mapping[str, StoredTask], name_of: Mapping[str, str]
 
 def _followed(task: StoredTask) -> tuple[str, ...]:
     """Return the holders of its key that a new task comes after."""
-    return tuple(sorted(task.added_dependencies))
+    return tuple(sorted(predecessors_of(task)))
 
 
 def _delayed_inputs(

@@ -33,7 +33,7 @@ from durable_queue._core.trees import is_stopping, stopping_below, waits_for_tur
 from durable_queue.errors import TaskStateError
 from durable_queue.retry import RetryPolicy
 from durable_queue.storage._ordering import dependencies_first, order_key
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, kind_of
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, kind_of, predecessors_of
 
 _AGAIN = "; to do its work again, enqueue a new task, with another key if it has one"
 
@@ -428,9 +428,10 @@ async def _states_of(tx: Transaction, task: StoredTask) -> dict[str, DependencyS
 
 
 def _may_follow(task: StoredTask) -> bool:
-    """Whether a dependency with the same key can be one that the task only follows, if their edge has no mark.
+    """Whether a dependency with the same key can be one that the task only follows.
 
     A task that named a failed holder of its key itself was ended by that at once, unless its policy is to run anyway.
+    That is the only sign of it in a record without marks. The edges in `predecessors_of` never block a task anyway.
     """
     return task.on_dependency_failure is not DependencyFailurePolicy.RUN and (
         task.started_at is not None or not is_dependency_failure(task.last_failure)
@@ -461,7 +462,7 @@ async def _reopen_one(
             predecessor = holder
         elif (
             holder
-            and holder.id not in task.behind & task.tolerated
+            and holder.id not in predecessors_of(task)
             and not (holder.id in task.depends_on and _may_follow(task))
         ):
             if not await may_succeed(tx, task, holder):

@@ -18,7 +18,7 @@ from durable_queue._core.reopening import resume
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed, defer
 from durable_queue._core.trees import waits_for_turn, walk
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
+from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, predecessors_of
 
 MAX_SHARED = 100
 """About how many indirect dependencies of a new task are read. Each task of a long chain may cause such a search."""
@@ -135,7 +135,7 @@ async def _give_turn(tx: Transaction, resumed: Mapping[str, StoredTask], need: N
 async def _advance(tx: Transaction, tasks: Collection[StoredTask], need: Need) -> None:
     """Let some delayed inputs stop waiting for the time and the dependencies that their new user does not wait for."""
     # The inputs of a successor stay behind its predecessor.
-    kept = need.shares.union(*(task.behind & task.tolerated for task in tasks))
+    kept = need.shares.union(*map(predecessors_of, tasks))
     waiting = []
     for task in tasks:
         record = _without_edges(task, task.turn - kept, need, keeps_tolerated=tx.storage.keeps_children)
