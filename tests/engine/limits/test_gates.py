@@ -213,6 +213,7 @@ async def test_a_polling_gate_is_closed_again_until_the_first_answer_after_a_res
 
     await settle()
     assert not network.is_open
+    assert (await queue.get_task(task_id)).attempts == 0
     answers[1].set()
     assert (await queue.wait(task_id)).status is TaskStatus.COMPLETED
 

@@ -125,8 +125,6 @@ def story_of_one_key(seed: int, length: int) -> list[Event]:
 
     def event(what: str, which: int = 0, growth: Growth | None = None) -> Event:
         fault = Fault(dice.randint(1, 2), after_commit=dice.random() < 0.5)
-        # No clause says which task holds the key while the line is split.
-        what = f"if in line, {what}" if what.startswith(("enqueue", "retry", "repair")) else what
         return Event(what, which, growth, dice.choices((None, ELSEWHERE, fault), (6, 3, 1))[0])
 
     def newcomer() -> Event:

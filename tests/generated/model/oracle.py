@@ -226,6 +226,7 @@ class Oracle:
 
     Attributes:
         events: what is announced, as names of events and ids, in an order that fits.
+        sees_first_line: whether the holder of a key is sought only in the line that begins with its oldest task.
         elapsed: the time that has passed, whatever the clock was set to (S12.4).
     """
 
@@ -235,7 +236,7 @@ class Oracle:
         self.now = now
         self.items: dict[str, Item] = {}
         self.events: list[tuple[str, str]] = []
-        self.is_paused = False
+        self.is_paused = self.sees_first_line = False
         self.is_gate_open = True
         self.elapsed = timedelta(0)
         self._rated_starts: list[timedelta] = []
@@ -1570,11 +1571,19 @@ class Oracle:
 
     def _holder(self, key: str, *, may_settle: bool = True) -> str | None:
         """S2.3, S8.3: a holder that is past its time holds nothing; the consumer settles it to free the key."""
-        active = self.holders(key)
+        active = sorted(self.holders(key), key=lambda item: item.place)
+        if self.sees_first_line and active and active[0] not in self._overdue():
+            line = active[:1]
+            for item in line:
+                line += [
+                    one
+                    for one in active
+                    if item.id in one.depends_on and one.status == "waiting" and one not in line
+                ]
+            active = [one for one in active if one in line]
         while active:
-            ends = [one for one in active if not any(one.id in other.depends_on for other in active)]
-            # Another queue may have given the key to a new task, because it could not end the overdue one.
-            last = ends[-1] if ends[0] in self._overdue() else ends[0]
+            followers = [one for one in active if any(other.id in one.depends_on for other in active)]
+            last = (followers or active)[-1]
             if last not in self._overdue():
                 return last.id
             active.remove(last)
@@ -1591,12 +1600,20 @@ class Oracle:
             if key and item.node.deduplication_key == key and item.is_active
         ]
 
-    def has_split_line(self, key: str) -> bool:
-        """S2.22: whether the active tasks of a key are not in one line, so that any may count as its holder."""
-        active = self.holders(key)
-        firsts = [item for item in active if not any(other.id in item.depends_on for other in active)]
-        lasts = [item for item in active if not any(item.id in other.depends_on for other in active)]
-        return len(firsts) > 1 or len(lasts) > 1
+    @property
+    def has_split_line(self) -> bool:
+        """S2.22: whether some key has two active tasks that wait for no other task of that key."""
+        firsts = [
+            item.node.deduplication_key
+            for item in self.items.values()
+            if item.is_active
+            and item.node.deduplication_key
+            and not (
+                item.status == "waiting"
+                and any(one.id in item.depends_on for one in self.holders(item.node.deduplication_key))
+            )
+        ]
+        return len(firsts) > len(set(firsts))
 
     def _known(self, task_id: str) -> Item:
         if task_id not in self.items:

@@ -1,6 +1,7 @@
 """A whole queue on one kind of storage, with its own clock and handlers that end when they are told to."""
 
 import asyncio
+import copy
 import re
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -321,11 +322,18 @@ class Side:
         self.fail_next(fault and attrs.evolve(fault, times=1))
         before = self.oracle.saved()
         announced = len(self.oracle.events)
+        # If the tasks of a key stand in several lines, a call learns of the later lines only when it tries to write.
+        is_split = self.oracle.has_split_line
+        tries_write = is_split and self._changes_first_line(expect)
+        self.oracle.sees_first_line = is_split and not tries_write
         expected: Any
         try:
             expected = expect(self.oracle)
         except RefusedError as refused:
             expected = refused.args[0]
+        self.oracle.sees_first_line = False
+        if tries_write and fault is not None and not fault.after_commit:
+            expected = "StorageError"
         if isinstance(expected, str) and expected.endswith("Error"):
             self.oracle.go_back(before, announced)
         elif fault is not None and self.oracle.items != before:
@@ -346,6 +354,16 @@ class Side:
         hear(answer)
         agree(answer, expected)
         self._ids.clear()
+
+    def _changes_first_line(self, expect: Callable[[ChangingOracle], Any]) -> bool:
+        """S2.22: whether a call would write if each key had only the line that begins with its oldest task."""
+        trial = copy.deepcopy(self.oracle)
+        trial.sees_first_line = True
+        try:
+            expect(trial)
+        except RefusedError:
+            return False
+        return trial.items != self.oracle.items
 
     async def _ask_second(self, ask: Callable[[DurableQueue], Awaitable[Any]]) -> Any:
         if self._second is None:

@@ -46,7 +46,6 @@ class Event(NamedTuple):
     Attributes:
         what: enqueue, together, defer, change, change while stopped,
             or one of `ENDS`, `REMEDIES` and `changes.BETWEEN`.
-            After "if in line, ", the event is left out unless the active tasks of the key "d1" are in one line.
         which: chooses the task.
         change: a `Call` or a `Move` of `changes`.
     """

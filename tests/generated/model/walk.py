@@ -234,10 +234,6 @@ class QueueWalk(RuleBasedStateMachine):
         self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
     ) -> None:
         running, fault = self.sides["memory"].oracle.running, None if way == ELSEWHERE else way
-        if what.startswith("if in line, "):
-            if any(side.oracle.has_split_line("d1") for side in self.sides.values()):
-                return
-            what = what.removeprefix("if in line, ")
         self.cases.note_event(what)
         if what == "change while stopped":
             way = ELSEWHERE if isinstance(change, Call) else KEYLESS
