@@ -189,7 +189,7 @@ class Attempt:
     _stopped_by: Stopped | None = None
     _cancellation: weakref.ref[_CancelMessage] | None = None
     _timers: tuple[TimerHandle, ...] = ()
-    _unforced_cancel_at: float | None = None
+    _cancel_called_at: float | None = None
 
     cached: CachedAttempt | None = None
     _stand_in: Callable[..., Any] | None = None
@@ -476,8 +476,8 @@ class Attempt:
             self._start.end()
         for timer in self._timers:
             timer.cancel()
-        if self._unforced_cancel_at is not None:
-            self._warn_if_cancel_was_missed(self._unforced_cancel_at)
+        if self._cancel_called_at is not None:
+            self._warn_if_cancel_was_missed(self._cancel_called_at)
         try:
             if error is not None:
                 self.new_tasks = None
@@ -602,10 +602,10 @@ class Attempt:
         if force:
             self.stop(Stopped.FORCE)
 
-    def note_unforced_cancel(self) -> None:
-        """Note when the application has first called `cancel` without `force`."""
-        if self._unforced_cancel_at is None:
-            self._unforced_cancel_at = self._services.clock.monotonic()
+    def note_cancel_call(self) -> None:
+        """Note when the application has first called `cancel`."""
+        if self._cancel_called_at is None:
+            self._cancel_called_at = self._services.clock.monotonic()
 
     def _warn_if_cancel_was_missed(self, cancelled_at: float) -> None:
         """Warn if a coroutine has returned long after a `cancel`, and has never seen the request."""

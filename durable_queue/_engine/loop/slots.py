@@ -221,16 +221,18 @@ class Slots:
 
     # Stopping handlers
 
-    def notify_cancelled(self, ids: Iterable[str], *, force: bool | None = None) -> None:
-        """Ask the handlers of these tasks to stop, if their records have a cancel request.
-
-        `force` is the argument of `cancel`. It is None if the request has another cause, which has no such option.
-        """
+    def notify_cancelled(self, ids: Iterable[str]) -> None:
+        """Ask the handlers of these tasks to stop, if their records have a cancel request."""
         for attempt in filter(None, map(self.attempts.get, ids)):
             if attempt.task.cancel_requested:
-                attempt.request_cancellation(force=bool(force))
-                if force is False:
-                    attempt.note_unforced_cancel()
+                attempt.request_cancellation()
+
+    def cancel(self, ids: Iterable[str], *, force: bool) -> None:
+        """Do what `notify_cancelled` does, for the tasks that a call of `DurableQueue.cancel` has reached."""
+        for attempt in filter(None, map(self.attempts.get, ids)):
+            if attempt.task.cancel_requested:
+                attempt.note_cancel_call()
+                attempt.request_cancellation(force=force)
 
     def interrupt_for_hold(self, ids: Iterable[str]) -> None:
         """Stop the running handlers of these tasks, which are requeued without using an attempt.

@@ -83,9 +83,7 @@ class Cancel(Operation[bool]):
             await target.outdated_calls.check_cancel(tx, self.task_id)
             return answer
 
-        return await caller.change(
-            decide, lambda _: target.parts.slots.notify_cancelled(cancelled, force=self.force)
-        )
+        return await caller.change(decide, lambda _: target.parts.slots.cancel(cancelled, force=self.force))
 
 
 @attrs.define(repr=False, eq=False)
