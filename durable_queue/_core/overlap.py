@@ -16,7 +16,7 @@ from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 _MAX_EDGES = 10_000
-"""The most dependencies that are added between the children of two parents."""
+"""The most dependencies that the children of one parent get on earlier holders, and the most on other children."""
 
 
 async def keep_trees_apart(tx: Transaction, mark: int) -> None:
@@ -35,8 +35,8 @@ async def keep_trees_apart(tx: Transaction, mark: int) -> None:
 
 async def _line_up(tx: Transaction, line: list[StoredTask], reopened: Collection[str]) -> None:
     """Put each `reopened` tree behind the work before it. The tasks of the `line` have one key."""
-    # Empty, or the last active task so far.
-    holder: list[StoredTask] = []
+    # A tree waits for all of the active tasks before it, because the last one may be cancelled while the first works.
+    holders: list[StoredTask] = []
     # A parent that could not have the key stays ended, so the next tree has to wait for its children.
     orphans: list[StoredTask] = []
     needed: set[str] = set()
@@ -47,15 +47,15 @@ async def _line_up(tx: Transaction, line: list[StoredTask], reopened: Collection
     for task in line:
         # If the earlier work needs this task, waiting for that work would close a cycle.
         parts = await _own_parts(tx, task) if task.id in reopened and task.id not in needed else []
-        ahead = holder + orphans if len(parts) * len(orphans) <= _MAX_EDGES else holder
-        ids = [one.id for one in ahead]
+        most = _MAX_EDGES // max(len(parts), 1)
+        ids = [one.id for one in (*holders[-max(most, 1) :], *(orphans if len(orphans) <= most else ()))]
         for part in parts:
             if transitions.can_be_deferred(part, ids):
                 tx.put(transitions.defer(part, ids, tx.now))
         if task.status.is_terminal:
             orphans = parts or orphans
         else:
-            holder, orphans = [task], []
+            holders, orphans = [*holders, task], []
         if task is not line[-1]:
             needed.update(
                 [one.id async for one in walk(tx, [task], is_newly_needed, lambda one: one.depends_on)]

@@ -145,3 +145,17 @@ async def test_a_parent_does_not_become_the_successor_of_a_later_task(backups, c
     assert await backups.turns() == ["aa"]
     [warning] = caplog.messages
     assert f"task {old!r} itself is not retried, because the later task {new!r} holds" in warning
+
+
+@pytest.mark.parametrize("as_successors", [True, False])
+async def test_the_last_tree_waits_for_the_first_if_the_middle_one_is_cancelled(
+    backups, clock, as_successors
+):
+    """S23.6."""
+    _, middle, _ = await backups.let_fail(clock, "abc", as_successors=as_successors)
+    await backups.queue.retry_group("backups")
+    await settle()
+
+    await backups.queue.cancel(middle)
+
+    assert await backups.turns() == ["aa", "cc"]
