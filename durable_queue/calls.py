@@ -105,7 +105,7 @@ class Call(Placeholder, Generic[T_co]):
     def output_or(self, default: _Default) -> T_co | _Default:
         """Return a placeholder like `output`, which gives `default` if the task fails, is cancelled or expires.
 
-        If a part of the task fails, the call that takes this output still waits for the task's other parts.
+        If a part of the task fails, a call that takes this as an argument still waits for the task's other parts.
         """
         return cast(T_co, self._take_output((snapshot(default),)))
 

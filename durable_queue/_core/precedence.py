@@ -19,13 +19,14 @@ from datetime import datetime
 from typing import Literal, NamedTuple, TypeAlias
 
 from durable_queue._core.batches import Batches
-from durable_queue._core.failures import is_dependency_failure
+from durable_queue._core.failures import is_dependency_failure, reason_of
 from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.scheduling import GROUP, is_run_of
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._core.trees import walk
 from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.clock import EPOCH
+from durable_queue.letters import DeadReason
 from durable_queue.outcomes import Interrupted
 from durable_queue.retry import ENDLESS
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
@@ -36,6 +37,10 @@ Why: TypeAlias = Literal["same_key", "failed_work", "retried_dependency", "earli
 
 _LAST_RUN = object()
 """The cause of the lines in which last runs take turns."""
+
+
+_LONG_SEARCH, _MOST_SEARCHES = 50, 1000
+"""From how many records on a search through failed work is remembered, and how many such searches are."""
 
 
 class Ahead(NamedTuple):
@@ -62,6 +67,10 @@ class _Wait:
         self.takes_defaults = takes_defaults
         self.parts: set[str] = set()
         self.watched: set[str] = set()
+
+
+_Searches: TypeAlias = dict[tuple[frozenset[str], bool], _Wait]
+"""What long searches for cleanups have found, by the ids of the failed dependencies and by `takes_defaults`."""
 
 
 def may_have_to_wait(task: StoredTask) -> bool:
@@ -119,16 +128,21 @@ class Precedence:
         # The types of the parts that cleanups wait for. Closing a gate of one ends the wait without any write.
         self._types_ahead: set[str] = set()
         self._has_last_runs = False
+        # Many tasks may take the default of one large job, and each would walk its whole tree.
+        self._searches: _Searches = {}
 
     def clear(self) -> None:
         """Forget all answers, because stored tasks may have changed unseen. The caller has to clear the lines too."""
         self._known.clear()
+        self._searches.clear()
         self._watchers.clear()
         self._types_ahead.clear()
         self._has_last_runs = False
 
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
+        if self._searches and _may_change_trees(tx):
+            self._searches.clear()
         if not self._known:
             return
         for task_id in self._affected_by(tx):
@@ -140,8 +154,10 @@ class Precedence:
             else:
                 self._forget(task_id)
 
-    def begin_claims(self) -> None:
+    def begin_claims(self, tx: Transaction) -> None:
         """Note that a new search for tasks to claim begins."""
+        if self._searches and _may_change_trees(tx):
+            self._searches.clear()
         self.holds_back = False
 
     def open_lines(self, tx: Transaction, running: Iterable[StoredTask]) -> None:
@@ -182,7 +198,7 @@ class Precedence:
         """Return the task that a ready one has to wait for, and replace what is remembered about that wait."""
         if task.id in self._known:
             self._forget(task.id)
-        if (wait := await self._search(tx, task, running)) is None:
+        if (wait := await self._search(tx, task, running, self._searches)) is None:
             return None
         ahead = wait.ahead
         # The transaction may not be written, so nothing that it has changed is remembered.
@@ -213,10 +229,13 @@ class Precedence:
         self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]
     ) -> Ahead | None:
         """Return the task that a ready one has to wait for beside the `running` ones, or None."""
-        wait = await self._search(tx, task, running)
+        # This may read beside a write, so nothing that it finds is remembered.
+        wait = await self._search(tx, task, running, {})
         return None if wait is None else wait.ahead
 
-    async def _search(self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask]) -> _Wait | None:
+    async def _search(
+        self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask], searches: _Searches
+    ) -> _Wait | None:
         if task.deduplication_key is not None:
             running = list(running)
             if other := await self._running_with_key_of(tx, task, running):
@@ -228,7 +247,7 @@ class Precedence:
                 if is_run_of(task.schedule, run) and not run.held:
                     return _Wait(Ahead(run, "earlier_run"), {task.id, run.id})
         if _may_be_cleanup(task):
-            return await self._search_for_cleanup(tx, task)
+            return await self._search_for_cleanup(tx, task, searches)
         return None
 
     async def _running_with_key_of(
@@ -271,7 +290,9 @@ class Precedence:
         is_last_attempt = rule.uses_attempt and attempt >= task.retry_policy.max_attempts
         return is_last_attempt or not rule.allows_another(task)
 
-    async def _search_for_cleanup(self, tx: Transaction, task: StoredTask) -> _Wait | None:
+    async def _search_for_cleanup(
+        self, tx: Transaction, task: StoredTask, searches: _Searches
+    ) -> _Wait | None:
         added = task.added_dependencies
         wait = _Wait(None, {task.id, *task.depends_on}, takes_defaults=task.takes_outputs)
         failed: list[StoredTask] = []
@@ -283,17 +304,58 @@ class Precedence:
                     return _Wait(Ahead(dependency, "retried_dependency"), wait.basis)
             failed += filter(_did_not_complete, found.values())
             await checkpoint()
-        # In a chain, the cleanup may depend on a later step, which was cancelled only because the job had failed.
-        failed += [one async for one in walk(tx, failed, _did_not_complete, _possible_causes)]
-        wait.basis.update(one.id for one in failed)
-        async for one in walk(tx, failed, _may_lead_to_work):
-            if one.status.is_terminal:
-                # Its retry or deletion can change the tree. Parts that end all the time must not outdate the wait.
-                wait.basis.update(() if one.id in tx.records else [one.id])
-            elif one.id != task.id:
-                wait.parts.add(one.id)
-                wait.ahead = self._last_at_work(wait, [one, wait.ahead.task] if wait.ahead else [one], tx.now)
+        if not failed:
+            return None
+        subject = frozenset(one.id for one in failed), wait.takes_defaults
+        if earlier := searches.get(subject):
+            if not earlier.parts:
+                return None
+            # Any part that is at work will do, and the one that the earlier search has found probably still is.
+            found = await tx.get_many([earlier.ahead.task.id] if earlier.ahead else [])
+            wait.ahead = self._last_at_work(
+                wait, [one for one in found.values() if one.id != task.id], tx.now
+            )
+            if wait.ahead:
+                wait.parts = earlier.parts
+                wait.basis |= earlier.basis
+                return wait
+        if await self._walk_failed_work(tx, task, wait, failed, searches) >= _LONG_SEARCH:
+            if len(searches) >= _MOST_SEARCHES:
+                searches.clear()
+            searches[subject] = wait
         return wait if wait.ahead else None
+
+    async def _walk_failed_work(
+        self, tx: Transaction, task: StoredTask, wait: _Wait, failed: list[StoredTask], searches: _Searches
+    ) -> int:
+        """Give a wait the unfinished parts of some failed dependencies, and return how many records were read."""
+
+        def counts(one: StoredTask) -> bool:
+            if not _did_not_complete(one):
+                return True
+            earlier = searches.get((frozenset([one.id]), wait.takes_defaults))
+            # A default for a call that has expired is how a program sets a deadline, so it must come at once.
+            is_late = wait.takes_defaults and reason_of(one) is DeadReason.EXPIRED
+            return not is_late and (earlier is None or bool(earlier.parts))
+
+        failed = list(filter(counts, failed))
+        # In a chain, the cleanup may depend on a later step, which was cancelled only because the job had failed.
+        causes = walk(tx, failed, lambda one: _did_not_complete(one) and counts(one), _possible_causes)
+        failed += [one async for one in causes]
+        wait.basis.update(one.id for one in failed)
+        size = len(failed)
+        async for one in walk(tx, failed, lambda one: _may_lead_to_work(one) and counts(one)):
+            size += 1
+            if not one.status.is_terminal:
+                wait.parts.add(one.id)
+                if one.id != task.id:
+                    wait.ahead = self._last_at_work(
+                        wait, [one, wait.ahead.task] if wait.ahead else [one], tx.now
+                    )
+            elif one.depends_on and one.id not in tx.records:
+                # Its retry or deletion can change the tree. Parts that end all the time must not outdate the wait.
+                wait.basis.add(one.id)
+        return size
 
     def _last_at_work(self, wait: _Wait, tasks: Iterable[StoredTask], now: datetime) -> Ahead | None:
         """Return the task that is likely to end last, because its end calls for the fewest searches."""
@@ -314,6 +376,14 @@ def _is_given_up(wait: _Wait, part: StoredTask) -> bool:
     """Whether a task with `output_or` goes on without a part, because that has failed and is retried without end."""
     failures = part.attempts - (part.status is TaskStatus.RUNNING)
     return wait.takes_defaults and failures > 0 and part.retry_policy.max_attempts == ENDLESS
+
+
+def _may_change_trees(tx: Transaction) -> bool:
+    """Whether a transaction deletes a task, or may reopen one."""
+    return any(
+        task is None or (task.attempts_reset and task.status in (TaskStatus.PENDING, TaskStatus.WAITING))
+        for task in tx.records.values()
+    )
 
 
 def _did_not_complete(task: StoredTask) -> bool:

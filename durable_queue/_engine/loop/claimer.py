@@ -69,7 +69,7 @@ class Claimer:
         if parts.services.cache.is_used and await self._complete_hits(tx, batch):
             return
         limits = parts.slots.limits(batch.attempts) if parts.limiter.is_limited else None
-        self._ready.precedence.begin_claims()
+        self._ready.precedence.begin_claims(tx)
         self._ready.open_lines(tx, self._running(batch))
         if limits is not None and self._ready.lines.waiters:
             limits.hold_back_types(self._ready.lines.next_openings())

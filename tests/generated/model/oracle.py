@@ -825,7 +825,7 @@ class Oracle:
                 parts = self._own_parts(item) if is_free else []
                 for part in parts:
                     part.defer([one.id for one in holder + orphans])
-                holder, orphans = ([item], []) if item.is_active else (holder, parts or orphans)
+                holder, orphans = ([*holder, item], []) if item.is_active else (holder, parts or orphans)
 
     def _needed_by(self, items: Sequence[Item]) -> list[Item]:
         return self._below(items, lambda one: one.status != "completed", lambda one: one.depends_on)
@@ -1417,13 +1417,19 @@ class Oracle:
             return any(one.status == "retryScheduled" and not one.held for one in runs)
         ids = set(item.depends_on) - item.turn - item.behind - item.needed
         own = [self.items[one] for one in ids if one in self.items]
-        failed = [one for one in own if one.status in REOPENABLE]
+
+        def counts(one: Item) -> bool:
+            return not (item.inputs and _dead_reason(one) == "expired")
+
+        failed = [one for one in own if one.status in REOPENABLE and counts(one)]
         failed += self._below(
             failed,
-            lambda one: one.status in REOPENABLE,
+            lambda one: one.status in REOPENABLE and counts(one),
             lambda one: set(one.depends_on) - one.taken if one.reason == "DependencyFailedError" else (),
         )
-        failed_work = self._below(failed, lambda one: one.is_owned or one.status != "completed")
+        failed_work = self._below(
+            failed, lambda one: counts(one) and (one.is_owned or one.status != "completed")
+        )
         return any(one.is_active for one in own) or any(
             one is not item and self._is_at_work(one) for one in failed_work
         )
