@@ -95,14 +95,18 @@ class Waits:
             )
             return more_seen_at is not None or not worker.is_idle
 
+        has_awaited_probe = False
         while True:
             writer.wake()
             with watching(self._parts, None if horizon or retries else ()):
                 if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
+                    if has_awaited_probe and self._parts.limiter.first_polls():
+                        # The queue was drained before, and a probe without an answer is no reason for an error.
+                        break
                     raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
-            if await self._wait_for_first_probes(timeout, began):
+            if has_awaited_probe := await self._wait_for_first_probes(timeout, began):
                 continue
             if not (
                 (retries or (horizon and self._parts.timers.has_postponed))

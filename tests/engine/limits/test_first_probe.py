@@ -168,3 +168,21 @@ async def test_a_probe_without_an_answer_does_not_use_up_the_patience_of_a_simul
             await queue.enqueue(Work())
 
             assert (await queue.drain()).scheduled == 1
+
+
+async def test_work_that_begins_during_that_wait_causes_no_timeout_error(start, clock):
+    """S14.8: the queue was drained, and only the probe had kept `drain` from returning."""
+    queue, may_end = await start(), asyncio.Event()
+
+    async def work(task, context):
+        await may_end.wait()
+
+    queue.register(Other, work, replace=True)
+    await queue.enqueue(Other(), delay=5)
+    draining = await begin_drain(queue, timeout=10)
+    for _ in range(2):
+        clock.advance(5)
+        await settle()
+
+    assert (await draining).scheduled == 1
+    may_end.set()
