@@ -33,14 +33,19 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
     problems = []
     if age is not None and options.max_age is not None and age > options.max_age:
         problems.append(f"oldest ready {store.noun} waits {describe_duration(age)}")
-    if options.max_failed is not None:
-        problems += await _excess_failures(store, counts[TaskStatus.FAILED], options.max_failed)
+    notes: list[str] = []
+    if options.max_failed is not None and (failed := counts[TaskStatus.FAILED]) > options.max_failed:
+        # No retry could clear an alarm about these.
+        outdated = await count_outdated(store.queue, _failed_pages(store))
+        if failed - outdated > options.max_failed:
+            problems.append(describe_count(failed - outdated, f"failed {store.noun}"))
+        elif outdated:
+            notes.append(f"warning: not counted: {describe_count(outdated, 'outdated failure')}")
     if options.deep:
         async for _ in store.walk():
             pass
         if store.unreadable:
             problems.append(describe_count(len(store.unreadable), "unreadable record"))
-    notes: list[str] = []
     if consumer is not None and consumer.outage is not None:
         # An adaptive cluster begins without workers, so only a long wait is a problem.
         waited = now - consumer.outage.since
@@ -68,17 +73,10 @@ async def check(store: Store, options: Namespace, out: Output) -> int:
     return report_check(store, out, problems=problems, notes=[*notes, *unchecked], figures=figures)
 
 
-async def _excess_failures(store: Store, failed: int, most: int) -> list[str]:
-    """Return the problem if too many failed tasks are not outdated. No retry could clear an alarm about the others."""
-
-    async def pages() -> AsyncIterator[list[StoredTask]]:
-        page: list[StoredTask] = []
-        while page := await store.page([TaskStatus.FAILED], after=page[-1] if page else None):
-            yield page
-
-    if failed > most:
-        failed -= await count_outdated(store.queue, pages())
-    return [describe_count(failed, f"failed {store.noun}")] if failed > most else []
+async def _failed_pages(store: Store) -> AsyncIterator[list[StoredTask]]:
+    page: list[StoredTask] = []
+    while page := await store.page([TaskStatus.FAILED], after=page[-1] if page else None):
+        yield page
 
 
 def report_check(

@@ -50,6 +50,7 @@ def test_check_counts_only_the_failure_that_a_retry_would_reopen(cli):
 
     said = cli("check q.db --max-failed 0")
     assert (said.status, "1 failed" in said.out) == (0, True)
+    assert "warning: not counted: 1 outdated failure" in said.out
 
 
 def test_check_leaves_out_a_task_that_has_failed_because_of_an_outdated_one(cli):
