@@ -90,7 +90,7 @@ def check_keywords(given: Iterable[str], known: Collection[str], call: str) -> N
         raise _unknown_option(f"{call}() got an unexpected keyword argument", unknown, known)
 
 
-def _unknown_option(beginning: str, unknown: Iterable[str], known: Iterable[str]) -> TypeError:
+def _unknown_option(beginning: str, unknown: Iterable[str], known: Collection[str]) -> TypeError:
     from durable_queue._util.option_homes import about_unknown  # noqa: PLC0415 - only a mistake needs it
 
     return TypeError(f"{beginning} {about_unknown(min(unknown), known)}")

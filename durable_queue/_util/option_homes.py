@@ -5,7 +5,7 @@ The names are written out, because the modules that declare them are in higher l
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 
 HOMES = {
     "the function, as in @task({}=...)": (
@@ -29,9 +29,13 @@ HOMES = {
 """The options, by the words that say what they belong to."""
 
 
-def about_unknown(name: str, known: Iterable[str]) -> str:
+def about_unknown(name: str, known: Collection[str]) -> str:
     """Return the end of an error about an option that a call does not take. It begins with the option's name."""
     listed = ", ".join(sorted(known))
+    if name == "max_concurrent" and "max_concurrent_tasks" in known:
+        return (
+            f"{name!r}; the number of tasks that run at once is max_concurrent_tasks. Known here are {listed}"
+        )
     for home, names in HOMES.items():
         if name in names.split():
             return f"{name!r}; it belongs to {home.format(name)}. Known here are {listed}"

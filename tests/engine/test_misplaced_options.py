@@ -40,6 +40,7 @@ def send() -> None:
         (lambda _: DurableQueue(MemoryQueueStorage(), schema="jobs"), "PostgresQueueStorage(address, schema"),
         (lambda _: BlockingQueue(MemoryQueueStorage(), shared=True), "SqliteQueueStorage(path, shared=...)"),
         (lambda _: run(send.bind(), MemoryQueueStorage(), retries=3), OF_FUNCTION),
+        (lambda _: run(send.bind(), MemoryQueueStorage(), max_concurrent=4), "is max_concurrent_tasks"),
     ],
 )
 async def test_the_error_names_the_call_that_takes_the_option(queue, mistake, advice):
