@@ -94,7 +94,8 @@ class Precedence:
     """Finds the task that a ready one has to wait for.
 
     It remembers each wait and follows the writes. Otherwise each claim would walk the whole tree of a failed job again.
-    A task is let go only after a new search, so what is remembered never starts one too early.
+    A task that waits is let go only after a new search. A long search that has found no unfinished part also serves
+    later tasks, until a task is deleted or reopened.
 
     Args:
         lines: where the tasks wait.
