@@ -58,6 +58,11 @@ def test_the_functions_of_one_key_never_overlap():
     tell_stories(range(1, 9), draw=story_of_one_key)
 
 
+def test_the_input_of_a_new_holder_waits_for_a_stopping_task_that_the_call_names():
+    """S2.15."""
+    tell_stories([294805], draw=story_of_one_key)
+
+
 def test_the_calls_alone_show_a_queue_that_starts_two_tasks_of_one_key():
     lacks_rule = patch("durable_queue._core.precedence.Precedence._running_with_key_of", return_value=None)
     node = Node(name="call", type="function", deduplication_key="d1")
