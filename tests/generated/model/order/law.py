@@ -84,7 +84,10 @@ class Witness:
         """S4.10: such a task is pending while it waits for the trees of its dependencies."""
         task = self.listed[call]
         runs_anyway = task.on_dependency_failure is DependencyFailurePolicy.RUN
-        return bool(call.needs) and runs_anyway and task.status is TaskStatus.PENDING
+        takes_default = any(
+            self.listed[one].id in task.tolerated for one in self.listed.dead if one.name in call.needs
+        )
+        return bool(call.needs) and (runs_anyway or takes_default) and task.status is TaskStatus.PENDING
 
     def _list(self, records: Iterable[StoredTask]) -> Listing:
         return Listing((self.calls[task.payload["name"]], task) for task in records)
