@@ -129,10 +129,15 @@ class RefusesUpdates(_AroundSqlite):
 class _InTwoTransactions:
     """Writes the two parts that `split` returns one after the other."""
 
+    waits_for_the_kill = True
+    """Whether it stops between the two. Otherwise a busy machine may let the second come before the test looks."""
+
     async def apply(self, changes):
         tasks = [change for change in changes if not isinstance(change, SaveEntry)]
         entries = [change for change in changes if isinstance(change, SaveEntry)]
-        for part in filter(None, self.split(tasks, entries)):
+        for index, part in enumerate(filter(None, self.split(tasks, entries))):
+            if index and self.waits_for_the_kill:
+                await asyncio.Event().wait()
             await super().apply(part)
 
 
@@ -155,6 +160,7 @@ class StoresEntriesLastUnseen(_InTwoTransactions, AtomicJsonFileStorage):
     """Nobody may look while it writes. Its second write is so slow that a busy machine cannot hide the gap."""
 
     split = StoresEntriesLast.split
+    waits_for_the_kill = False
 
     def _commit(self, change):
         if any(
