@@ -272,10 +272,14 @@ class _Admission:
         if Capability.IN_ORDER not in self._tx.storage.capabilities or not self._tx.storage.keeps_children:
             raise refusal(self._tx, NO_ORDER, Capability.IN_ORDER, self._given)
         placed: dict[str, StoredTask] = {}
+        new_ids = {record.id for record in self._records.values()}
         for index, name in enumerate(self.ordered, 1):
             record = self._records[name]
             group = str(record.group)
             last = placed.get(group) or await last_member(self._tx, group)
+            if last is not None and group not in placed and last.id in new_ids:
+                # Another queue has just stored this key, so the write will conflict and be decided again.
+                last = None
             dependencies = {self.id_of.get(one, one) for one in record.depends_on}
             self._records[name] = placed[group] = record = placed_after(record, last, dependencies)
             if last is not None and record.behind:
@@ -497,5 +501,8 @@ async def _read_dependencies(
 async def _check_reused_keys(tx: Transaction, needs: Mapping[str, Sequence[str]]) -> None:
     """Refuse a cycle through stored tasks that still depend on the deleted holders of some keys."""
     dependents = await tx.dependents_of(list(needs), without=tx.new) if needs else ()
-    for task_id in sorted({id_ for task in dependents for id_ in task.depends_on if id_ in needs}):
-        await check_acyclic(tx, task_id, needs[task_id])
+    reused = {id_ for task in dependents for id_ in task.depends_on if id_ in needs}
+    # A key that is stored by now was not deleted. Another queue has just taken it, so the write will conflict.
+    if reused and not await tx.storage.get_many(reused):
+        for task_id in sorted(reused):
+            await check_acyclic(tx, task_id, needs[task_id])

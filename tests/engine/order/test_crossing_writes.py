@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from durable_queue import TaskStarted
 from durable_queue.testing import FlakyStorage, collect_events
 from tests.engine.common import HOUR, atomic_only, memory_only, statuses
@@ -24,6 +26,28 @@ async def test_two_enqueues_that_find_an_empty_group_run_one_at_a_time(idle_outb
     await outbox.queue.drain()
 
     assert sorted(await statuses(outbox.queue, ids)) == ["pending", "waiting"]
+
+
+@atomic_only
+@pytest.mark.parametrize(
+    ("ours", "theirs", "sent"), [("a", "a", "a"), ("ab", "ab", "ab"), ("a", "ab", "ab"), ("ab", "a", "ab")]
+)
+async def test_two_enqueues_with_the_same_key_store_it_once(idle_outbox, storage, ours, theirs, sent):
+    """S32.3: the other enqueue comes after the lookup of the keys, and before that of the group's last member."""
+    outbox, flaky = idle_outbox, FlakyStorage(storage)
+
+    def changes(texts):
+        return [outbox.send.bind(text).options(key=text, group="item", in_order=True) for text in texts]
+
+    lookup, slow = flaky.gate("get_matching"), outbox.make_queue(storage=flaky)
+    adding = asyncio.ensure_future(slow.enqueue_all(changes(ours)))
+    await lookup.reached()
+    stored = await outbox.queue.enqueue_all(changes(theirs))
+    lookup.release()
+
+    assert (await adding)[0] == stored[0]
+    await outbox.queue.start()
+    assert await outbox.sent() == sent
 
 
 @atomic_only
