@@ -12,6 +12,7 @@ from durable_queue._core.dependencies import (
 from durable_queue._core.ordering import kept_for_order
 from durable_queue._core.outputs import needed_outputs
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.trees import kept_for_work_below
 from durable_queue._util.checks import check_kind
 from durable_queue.errors import CorruptRecordError, HandOffError, TaskStateError
 from durable_queue.storage._boundary import StorageBoundary
@@ -136,7 +137,9 @@ async def purge_batch(
     if not size and (size := size_beside(dependents)) > PURGE_BATCH:
         return await purge_batch(tx, status, not_after=not_after, after=after, size=size)
     needed = {task_id for task in dependents if not task.status.is_terminal for task_id in task.depends_on}
-    deleted = [task_id for task_id in old if task_id not in needed]
+    unneeded = [task for task in tasks if task.id not in kept and task.id not in needed]
+    links = await kept_for_work_below(tx, unneeded)
+    deleted = [task.id for task in unneeded if task.id not in links]
     for task_id in deleted:
         tx.remove(task_id)
     return len(deleted), page.last

@@ -9,6 +9,7 @@ from durable_queue._core.operations import PURGE_BATCH, kept_for_groups, size_be
 from durable_queue._core.ordering import kept_for_order
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import COMPLETED
+from durable_queue._core.trees import kept_for_work_below
 from durable_queue.tasks import StoredTask
 
 
@@ -50,8 +51,10 @@ class Sweep:
             return await self.purge_batch(tx, not_after=not_after, after=after, size=least)
         needed = {task_id for ids in needs.values() for task_id in ids}
         kept = await kept_for_groups(tx, old) | await kept_for_order(tx, old)
-        for task in old:
-            if task.id not in needed and task.id not in kept and not task.held_spawns:
+        unneeded = [task for task in old if not (task.id in needed or task.id in kept or task.held_spawns)]
+        kept |= await kept_for_work_below(tx, unneeded)
+        for task in unneeded:
+            if task.id not in kept:
                 tx.remove(task.id)
         since = old[0].created_at
         for keepers, ids in (self._keeps_from, needs.keys()), (self._members, kept.values()):

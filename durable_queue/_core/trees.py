@@ -7,6 +7,7 @@ takes, and `StoredTask.is_owned` says whether such a task belongs to its takers.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Container, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple
@@ -149,6 +150,37 @@ def _is_needed_by(taker: StoredTask, task: StoredTask) -> bool:
     is_needed = needs(taker, task.id) and not is_successor(taker, task.id, task.deduplication_key)
     # If a child outlived its cancelled owner, it would run beside the next task in the order.
     return is_needed and not task.has_ordered_owner
+
+
+async def kept_for_work_below(tx: Transaction, ended: Sequence[StoredTask]) -> dict[str, str]:
+    """Return, for each task that links a tree with `in_order` to an active part, the id of that part (S32.7).
+
+    Without that link, the next task in the order would start beside the part.
+
+    Args:
+        tx: where the tasks are read.
+        ended: the tasks that are about to be deleted.
+    """
+    links = [task for task in ended if task.has_ordered_owner and task.depends_on]
+    # No link is needed below a parent that is deleted too. So a deep tree is not walked again for each batch.
+    owners = {task.parent_id for task in links if task.parent_id}.difference(task.id for task in ended)
+    stored = await tx.get_many(owners)
+    takers = defaultdict[str, list[str]](list)
+
+    def edges(task: StoredTask) -> frozenset[str]:
+        for output in (ids := task.output_ids):
+            takers[output].append(task.id)
+        return ids
+
+    below = walk(tx, [task for task in links if task.parent_id in stored], edges=edges)
+    ways = [(task.id, task.id) async for task in below if not task.status.is_terminal]
+    kept = {}
+    while ways:
+        task_id, part = ways.pop()
+        for taker in takers.pop(task_id, ()):
+            kept[taker] = part
+            ways.append((taker, part))
+    return kept
 
 
 async def stopping_below(tx: Transaction, task: StoredTask) -> list[str]:

@@ -127,6 +127,34 @@ async def test_the_change_that_has_passed_a_dead_letter_is_kept(idle_outbox, clo
     assert await queue.purge(statuses=["completed", "failed"]) == 2
 
 
+@pytest.mark.parametrize("way", ["completed", "failed", "retention"])
+async def test_the_way_from_a_change_to_its_active_work_is_kept(idle_outbox, clock, way):
+    """S32.7: otherwise a cancel would miss that work, and the next change would start beside it."""
+    outbox = idle_outbox
+    queue = outbox.queue = outbox.make_queue(retention=HOUR)
+    await queue.start()
+    outbox.failing, stalled = {"a"}, outbox.stall("b")
+    root = await outbox.add(outbox.try_all.bind(["a", "b"], 2))
+    await outbox.add("c")
+    await outbox.began["b"].wait()
+    assert await outbox.sent_so_far() == "ab"
+
+    if way == "retention":
+        clock.advance(DAY)
+        await outbox.sent_so_far()
+    else:
+        await queue.purge(statuses=[way])
+    await queue.cancel(root)
+
+    assert await outbox.sent_so_far() == "ab"
+    stalled.set()
+    assert await outbox.sent() == "abc"
+    await (advance(queue, clock, DAY / 4) if way == "retention" else queue.purge())
+    links = [one for one in await queue.get_tasks(status="completed") if one.type == "try_all"]
+    # Retention keeps what the cancelled task depends on.
+    assert [one.parent_id for one in links] == ([root] if way == "retention" else [])
+
+
 @pytest.mark.parametrize("way", ["delete", "fresh"])
 async def test_a_child_that_has_lost_its_parent_is_never_retried(outbox, way):
     """S32.6."""

@@ -172,7 +172,7 @@ class Program:
         match act.verb:
             case _ if act.verb in ENQUEUES:
                 return await self._enqueue(queue, act)
-            case "delete" | "purge dead" if listed.has_work_below_a_dead_child:
+            case "delete" if listed.has_work_below_a_dead_child:
                 # A known limit: without that child, a cancel of the root no longer reaches the work.
                 return NOT_MADE
             case "purge" | "purge dead":
