@@ -259,6 +259,26 @@ def retry_is_outdated(task_id: str, newer_id: str) -> Notice:
     )
 
 
+def replay_passes_failure(task_id: str, earlier_id: str) -> Notice:
+    """For a `replay` that retries a task with `in_order`, and leaves an earlier failure of its group."""
+    return Notice(
+        "outdates",
+        f"replay retries a task of {{}} and skips an earlier failure with in_order: once task {task_id!r} has passed "
+        f"task {earlier_id!r}, that task cannot be retried; enqueue the current data instead, "
+        "and use retry_group for such tasks",
+    )
+
+
+def parent_lacks_key(parent_id: str, holder_id: str) -> Notice:
+    """For a `retry_group` that reopens the children of a parent whose key a later task holds."""
+    return Notice(
+        "lacks key",
+        f"retry_group runs the children of a task of {{}} again, but task {parent_id!r} itself is not retried, because "
+        f"the later task {holder_id!r} holds its deduplication key; the children may run beside that task. To keep "
+        f"them apart, cancel {parent_id!r}, and retry it when the later task has ended",
+    )
+
+
 def earlier_call_goes_on(task_id: str) -> Notice:
     """For a cancel of the latest replacing call of a key."""
     return Notice(

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 from durable_queue._core.outdated import Bookmarks, OutdatedSearch
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import parents_above
+from durable_queue._engine import notices
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.notices import Notice, Notices, earlier_call_goes_on, retry_is_outdated
+from durable_queue._engine.notices import Notice, Notices
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -22,24 +23,6 @@ _MOST_READS = 50_000
 _CHEAP_READS = 200
 _REUSE_SECONDS = 60.0
 """How long a search that was not cheap serves further retries or explanations. Otherwise a loop would be quadratic."""
-
-
-def _outdates(task_id: str, earlier_id: str) -> Notice:
-    return Notice(
-        "outdates",
-        f"replay retries a task of {{}} and skips an earlier failure with in_order: once task {task_id!r} has passed "
-        f"task {earlier_id!r}, that task cannot be retried; enqueue the current data instead, "
-        "and use retry_group for such tasks",
-    )
-
-
-def _lacks_key(parent_id: str, holder_id: str) -> Notice:
-    return Notice(
-        "lacks key",
-        f"retry_group runs the children of a task of {{}} again, but task {parent_id!r} itself is not retried, because "
-        f"the later task {holder_id!r} holds its deduplication key; the children may run beside that task. To keep "
-        f"them apart, cancel {parent_id!r}, and retry it when the later task has ended",
-    )
 
 
 class OutdatedCalls:
@@ -80,7 +63,7 @@ class OutdatedCalls:
                     tasks = self._unchecked.pop()
                     outdated = await self._recent_search().among(tasks)
                     if first := next((task for task in tasks if task.id in outdated), None):
-                        self._warn(first, retry_is_outdated(first.id, outdated[first.id]))
+                        self._warn(first, notices.retry_is_outdated(first.id, outdated[first.id]))
         finally:
             self._is_checking = False
 
@@ -102,12 +85,13 @@ class OutdatedCalls:
         if (task := tx.records.get(task_id)) and task.is_replacing:
             for earlier in (await tx.get_many(task.own_dependencies)).values():
                 if earlier.status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.PENDING):
-                    self._warn(task, earlier_call_goes_on(earlier.id))
+                    self._warn(task, notices.earlier_call_goes_on(earlier.id))
 
     def warn_of(self, hazards: list[Hazard]) -> None:
         """Warn of what a stored `replay` or `retry_group` has done."""
         for kind, task, other in hazards:
-            self._warn(task, (_outdates if kind == "outdates" else _lacks_key)(task.id, other.id))
+            notice = notices.replay_passes_failure if kind == "outdates" else notices.parent_lacks_key
+            self._warn(task, notice(task.id, other.id))
 
     def _warn(self, task: StoredTask, notice: Notice) -> None:
         self._notices.setdefault(task.type, Notices(task.type)).warn(notice)
