@@ -15,62 +15,17 @@ rule here only catches those that a cancel or a retry has left without one.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from datetime import datetime
-from typing import Literal, NamedTuple, TypeAlias
 
-from durable_queue._core.batches import Batches
-from durable_queue._core.failures import is_dependency_failure, reason_of
-from durable_queue._core.operations import REOPENABLE
+from durable_queue._core.cleanups import Cleanups, Searches, may_be_cleanup, may_change_trees
 from durable_queue._core.scheduling import GROUP, is_run_of
-from durable_queue._core.transaction import Transaction, checkpoint
-from durable_queue._core.trees import walk
+from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import WaitingLines
-from durable_queue.clock import EPOCH
-from durable_queue.letters import DeadReason
+from durable_queue._core.waits import Ahead, Wait
 from durable_queue.outcomes import Interrupted
-from durable_queue.retry import ENDLESS
-from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
-from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus
-
-Why: TypeAlias = Literal["same_key", "failed_work", "retried_dependency", "earlier_run", "last_run"]
-"""The rule that makes a task wait. It is the `name` of the reason in an explanation."""
+from durable_queue.tasks import StoredTask, TaskStatus
 
 _LAST_RUN = object()
 """The cause of the lines in which last runs take turns."""
-
-
-_LONG_SEARCH, _MOST_SEARCHES = 50, 1000
-"""From how many records on a search through failed work is remembered, and how many such searches are."""
-
-
-class Ahead(NamedTuple):
-    """A task that goes first, and the rule that applies."""
-
-    task: StoredTask
-    why: Why
-
-
-class _Wait:
-    """What a search has found, so that the next claim need not read it again.
-
-    Attributes:
-        ahead: the task that goes first; None while it is not known which of the parts that is.
-        basis: the ids of the records whose change calls for a new search.
-        takes_defaults: for a cleanup, whether it goes on after the failure by `output_or`, and not by its policy.
-        parts: for a cleanup, the ids of the unfinished tasks of the failed work.
-        watched: the basis, and the ids of the tasks that have gone first so far.
-    """
-
-    def __init__(self, ahead: Ahead | None, basis: set[str], *, takes_defaults: bool = False) -> None:
-        self.ahead = ahead
-        self.basis = basis
-        self.takes_defaults = takes_defaults
-        self.parts: set[str] = set()
-        self.watched: set[str] = set()
-
-
-_Searches: TypeAlias = dict[tuple[frozenset[str], bool], _Wait]
-"""What long searches for cleanups have found, by the ids of the failed dependencies and by `takes_defaults`."""
 
 
 def may_have_to_wait(task: StoredTask) -> bool:
@@ -79,14 +34,7 @@ def may_have_to_wait(task: StoredTask) -> bool:
         task.interruptions > 0
         or task.schedule is not None
         or task.deduplication_key is not None
-        or _may_be_cleanup(task)
-    )
-
-
-def _may_be_cleanup(task: StoredTask) -> bool:
-    """Whether a task also runs after a dependency has failed: by its policy, or with `output_or`."""
-    return task.on_dependency_failure is DependencyFailurePolicy.RUN or (
-        bool(task.tolerated) and task.takes_outputs
+        or may_be_cleanup(task)
     )
 
 
@@ -121,16 +69,17 @@ class Precedence:
         self._lines = lines
         self._on_cluster = on_cluster
         self._is_gated = is_gated
+        self._cleanups = Cleanups(is_gated)
         self._runs_alone = runs_alone
         self._interruption_of = interruption_of
-        self._known: dict[str, _Wait] = {}
+        self._known: dict[str, Wait] = {}
         # For the id of a record, the ids of the tasks whose waits have it in `watched`.
         self._watchers: dict[str, set[str]] = {}
         # The types of the parts that cleanups wait for. Closing a gate of one ends the wait without any write.
         self._types_ahead: set[str] = set()
         self._has_last_runs = False
         # Many tasks may take the default of one large job, and each would walk its whole tree.
-        self._searches: _Searches = {}
+        self._searches: Searches = {}
 
     def clear(self) -> None:
         """Forget all answers, because stored tasks may have changed unseen. The caller has to clear the lines too."""
@@ -142,7 +91,7 @@ class Precedence:
 
     def observe(self, tx: Transaction) -> None:
         """Follow a transaction that has been written."""
-        if self._searches and _may_change_trees(tx):
+        if self._searches and may_change_trees(tx):
             self._searches.clear()
         if not self._known:
             return
@@ -157,7 +106,7 @@ class Precedence:
 
     def begin_claims(self, tx: Transaction) -> None:
         """Note that a new search for tasks to claim begins."""
-        if self._searches and _may_change_trees(tx):
+        if self._searches and may_change_trees(tx):
             self._searches.clear()
         self.holds_back = False
 
@@ -235,20 +184,20 @@ class Precedence:
         return None if wait is None else wait.ahead
 
     async def _search(
-        self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask], searches: _Searches
-    ) -> _Wait | None:
+        self, tx: Transaction, task: StoredTask, running: Iterable[StoredTask], searches: Searches
+    ) -> Wait | None:
         if task.deduplication_key is not None:
             running = list(running)
             if other := await self._running_with_key_of(tx, task, running):
-                return _Wait(Ahead(other, "same_key"), basis=set())
+                return Wait(Ahead(other, "same_key"), basis=set())
         if self._is_last_run(task, task.attempts + 1) and (other := self._last_run_among(running)):
-            return _Wait(Ahead(other, "last_run"), basis=set())
+            return Wait(Ahead(other, "last_run"), basis=set())
         if task.schedule is not None and self._runs_alone(task.type):
             for run in await tx.group(GROUP, TaskStatus.RETRY_SCHEDULED):
                 if is_run_of(task.schedule, run) and not run.held:
-                    return _Wait(Ahead(run, "earlier_run"), {task.id, run.id})
-        if _may_be_cleanup(task):
-            return await self._search_for_cleanup(tx, task, searches)
+                    return Wait(Ahead(run, "earlier_run"), {task.id, run.id})
+        if may_be_cleanup(task):
+            return await self._cleanups.search(tx, task, searches)
         return None
 
     async def _running_with_key_of(
@@ -266,11 +215,13 @@ class Precedence:
         stored = await tx.get_many(ids) if ids else {}
         return next((one for one in stored.values() if one.status is TaskStatus.RUNNING), None)
 
-    def _still_ahead(self, tx: Transaction, wait: _Wait) -> Ahead | None:
+    def _still_ahead(self, tx: Transaction, wait: Wait) -> Ahead | None:
         """Return a task that goes first, if one can be found without a read."""
         ahead = wait.ahead
         if ahead and ahead.task.id not in tx.records:
-            return ahead if ahead.why != "failed_work" or self._is_at_work(ahead.task, tx.now) else None
+            return (
+                ahead if ahead.why != "failed_work" or self._cleanups.is_at_work(ahead.task, tx.now) else None
+            )
         # A part that ends or returns children often hands its work on to another in the same transaction.
         changed = [
             task
@@ -278,7 +229,7 @@ class Precedence:
             if task and (task.id in wait.parts or task.parent_id in wait.parts)
         ]
         wait.parts.update(task.id for task in changed)
-        return self._last_at_work(wait, changed, tx.now)
+        return self._cleanups.last_at_work(wait, changed, tx.now)
 
     def _last_run_among(self, running: Iterable[StoredTask]) -> StoredTask | None:
         return next((task for task in running if self._is_last_run(task, task.attempts)), None)
@@ -290,116 +241,3 @@ class Precedence:
         rule = self._interruption_of(task)
         is_last_attempt = rule.uses_attempt and attempt >= task.retry_policy.max_attempts
         return is_last_attempt or not rule.allows_another(task)
-
-    async def _search_for_cleanup(
-        self, tx: Transaction, task: StoredTask, searches: _Searches
-    ) -> _Wait | None:
-        added = task.added_dependencies
-        wait = _Wait(None, {task.id, *task.depends_on}, takes_defaults=task.takes_outputs)
-        failed: list[StoredTask] = []
-        async for _, found in Batches(
-            tx, [id_ for id_ in task.depends_on if id_ not in added and task.tolerates(id_)]
-        ):
-            for dependency in found.values():
-                if not (dependency.status.is_terminal or _is_given_up(wait, dependency)):
-                    return _Wait(Ahead(dependency, "retried_dependency"), wait.basis)
-            failed += filter(_did_not_complete, found.values())
-            await checkpoint()
-        if not failed:
-            return None
-        subject = frozenset(one.id for one in failed), wait.takes_defaults
-        if earlier := searches.get(subject):
-            if not earlier.parts:
-                return None
-            # Any part that is at work will do, and the one that the earlier search has found probably still is.
-            found = await tx.get_many([earlier.ahead.task.id] if earlier.ahead else [])
-            wait.ahead = self._last_at_work(
-                wait, [one for one in found.values() if one.id != task.id], tx.now
-            )
-            if wait.ahead:
-                wait.parts = earlier.parts
-                wait.basis |= earlier.basis
-                return wait
-        if await self._walk_failed_work(tx, task, wait, failed, searches) >= _LONG_SEARCH:
-            if len(searches) >= _MOST_SEARCHES:
-                searches.clear()
-            searches[subject] = wait
-        return wait if wait.ahead else None
-
-    async def _walk_failed_work(
-        self, tx: Transaction, task: StoredTask, wait: _Wait, failed: list[StoredTask], searches: _Searches
-    ) -> int:
-        """Give a wait the unfinished parts of some failed dependencies, and return how many records were read."""
-
-        def counts(one: StoredTask) -> bool:
-            if not _did_not_complete(one):
-                return True
-            earlier = searches.get((frozenset([one.id]), wait.takes_defaults))
-            # A default for a call that has expired is how a program sets a deadline, so it must come at once.
-            is_late = wait.takes_defaults and reason_of(one) is DeadReason.EXPIRED
-            return not is_late and (earlier is None or bool(earlier.parts))
-
-        failed = list(filter(counts, failed))
-        # In a chain, the cleanup may depend on a later step, which was cancelled only because the job had failed.
-        causes = walk(tx, failed, lambda one: _did_not_complete(one) and counts(one), _possible_causes)
-        failed += [one async for one in causes]
-        wait.basis.update(one.id for one in failed)
-        size = len(failed)
-        async for one in walk(tx, failed, lambda one: _may_lead_to_work(one) and counts(one)):
-            size += 1
-            if not one.status.is_terminal:
-                wait.parts.add(one.id)
-                if one.id != task.id:
-                    wait.ahead = self._last_at_work(
-                        wait, [one, wait.ahead.task] if wait.ahead else [one], tx.now
-                    )
-            elif one.depends_on and one.id not in tx.records:
-                # Its retry or deletion can change the tree. Parts that end all the time must not outdate the wait.
-                wait.basis.add(one.id)
-        return size
-
-    def _last_at_work(self, wait: _Wait, tasks: Iterable[StoredTask], now: datetime) -> Ahead | None:
-        """Return the task that is likely to end last, because its end calls for the fewest searches."""
-        at_work = (task for task in tasks if self._is_at_work(task, now) and not _is_given_up(wait, task))
-        last = max(at_work, key=_lateness, default=None)
-        return None if last is None else Ahead(last, "failed_work")
-
-    def _is_at_work(self, task: StoredTask, now: datetime) -> bool:
-        """Whether a task runs, is ready or waits for a retry, and needs no release or gate to go on."""
-        if task.status is TaskStatus.RUNNING:
-            return True
-        waits_for_retry = task.status is TaskStatus.RETRY_SCHEDULED and not (task.is_postponed or task.held)
-        is_ready = is_eligible(task, now) and not is_expired(task, now)
-        return (waits_for_retry or is_ready) and not self._is_gated(task.type)
-
-
-def _is_given_up(wait: _Wait, part: StoredTask) -> bool:
-    """Whether a task with `output_or` goes on without a part, because that has failed and is retried without end."""
-    failures = part.attempts - (part.status is TaskStatus.RUNNING)
-    return wait.takes_defaults and failures > 0 and part.retry_policy.max_attempts == ENDLESS
-
-
-def _may_change_trees(tx: Transaction) -> bool:
-    """Whether a transaction deletes a task, or may reopen one."""
-    return any(
-        task is None or (task.attempts_reset and task.status in (TaskStatus.PENDING, TaskStatus.WAITING))
-        for task in tx.records.values()
-    )
-
-
-def _did_not_complete(task: StoredTask) -> bool:
-    return task.status in REOPENABLE
-
-
-def _possible_causes(task: StoredTask) -> Iterable[str]:
-    """Return the dependencies whose failure may have ended a task, apart from its own inputs and children."""
-    return set(task.depends_on) - task.output_ids if is_dependency_failure(task.last_failure) else ()
-
-
-def _may_lead_to_work(task: StoredTask) -> bool:
-    # A part with a key counts too. Below one that has completed there may be the whole history of earlier jobs.
-    return task.is_owned or task.status is not TaskStatus.COMPLETED
-
-
-def _lateness(task: StoredTask) -> tuple[datetime, ReadyKey]:
-    return task.next_attempt_at or EPOCH, ready_key(task)

@@ -8,8 +8,8 @@ from functools import partial
 
 from durable_queue._core.claims import claim, claim_next, complete_hits
 from durable_queue._core.keys import Successors
-from durable_queue._core.precedence import Ahead
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.waits import Ahead
 from durable_queue._engine import notices
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.parts import Parts
