@@ -1396,6 +1396,7 @@ class DurableQueue:
         """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
 
         With `in_order`, the first completed task after a failed or cancelled one stays as long as that one does.
+        A child of a task with `in_order` stays while a task below that child is unfinished.
 
         Args:
             statuses: the statuses of the tasks to delete: completed, failed or cancelled.
@@ -1463,7 +1464,8 @@ class DurableQueue:
         Args:
             task_id: the id of the task.
             reference: the reference that `hand_off` returned.
-            result: the result of the task.
+            result: the result of the task. None is never refused, but the log warns if the return annotation
+                excludes it.
 
         Returns:
             True once the outcome is stored. False if this hand-off has already ended, and nothing has changed.
