@@ -95,23 +95,25 @@ class Waits:
             )
             return more_seen_at is not None or not worker.is_idle
 
-        has_awaited_probe = False
+        probed_types: list[str] = []
         while True:
             writer.wake()
             with watching(self._parts, None if horizon or retries else ()):
                 if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
-                    if has_awaited_probe and self._parts.limiter.first_polls():
-                        # The queue was drained before, and a probe without an answer is no reason for an error.
+                    if probed_types and all(map(self._parts.limiter.is_gated, probed_types)):
+                        # The queue was drained before, and a probe that has opened no gate is no reason for an error.
                         break
                     raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
-            if has_awaited_probe := await self._wait_for_first_probes(timeout, began):
+            unanswered = self._parts.limiter.first_polls()
+            may_have_more = retries or (horizon and self._parts.timers.has_postponed)
+            if may_have_more and await writer.exclusive(has_more):
                 continue
-            if not (
-                (retries or (horizon and self._parts.timers.has_postponed))
-                and await writer.exclusive(has_more)
-            ):
+            probed_types = probed_types or list(unanswered)
+            # A probe may have answered during that read.
+            has_answer = unanswered != self._parts.limiter.first_polls()
+            if not (has_answer or await self._wait_for_first_probes(timeout, began)):
                 break
         return await self.remains()
 

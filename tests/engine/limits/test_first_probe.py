@@ -7,7 +7,7 @@ import pytest
 from durable_queue import DurableQueue, MemoryQueueStorage, PollingGate, QueueStateError, gates
 from durable_queue.clock import SystemQueueClock
 from durable_queue.testing import advance, run_until_idle, simulate
-from tests.engine.common import SECOND, memory_only, settle
+from tests.engine.common import HOUR, SECOND, memory_only, settle, tries
 from tests.engine.handlers import succeed
 from tests.helpers.support import Other, Work
 
@@ -170,7 +170,10 @@ async def test_a_probe_without_an_answer_does_not_use_up_the_patience_of_a_simul
             assert (await queue.drain()).scheduled == 1
 
 
-async def test_work_that_begins_during_that_wait_causes_no_timeout_error(start, clock):
+@pytest.mark.parametrize(("timeout", "answers"), [(10, []), (40, []), (10, [False])])
+async def test_work_that_begins_during_that_wait_causes_no_timeout_error(
+    start, probe, clock, timeout, answers
+):
     """S14.8: the queue was drained, and only the probe had kept `drain` from returning."""
     queue, may_end = await start(), asyncio.Event()
 
@@ -179,10 +182,53 @@ async def test_work_that_begins_during_that_wait_causes_no_timeout_error(start, 
 
     queue.register(Other, work, replace=True)
     await queue.enqueue(Other(), delay=5)
-    draining = await begin_drain(queue, timeout=10)
-    for _ in range(2):
+    draining = await begin_drain(queue, timeout=timeout)
+    for _ in range(timeout // 5):
         clock.advance(5)
         await settle()
+        for answer in answers:
+            probe.answers.put_nowait(answer)
+        await settle()
 
-    assert (await draining).scheduled == 1
+    try:
+        assert (await draining).scheduled == 1
+    finally:
+        may_end.set()
+
+
+@memory_only
+async def test_the_timeout_applies_to_a_retry_that_drain_has_to_wait_for(start, clock):
+    """S14.8: that queue was never drained, so the silent probe is no excuse."""
+    queue = await start()
+
+    async def fail(task, context):
+        raise OSError
+
+    queue.register(Other, fail, replace=True)
+    await queue.enqueue(Other(), retry_policy=tries(2, HOUR))
+    draining = await begin_drain(queue, retries=True, timeout=10)
+    await queue.enqueue(Work())
+    await settle()
+    clock.advance(10)
+
+    with pytest.raises(TimeoutError):
+        await draining
+
+
+@memory_only
+async def test_the_timeout_applies_to_the_work_that_the_answer_has_let_start(start, probe, clock):
+    """S14.8."""
+    queue, may_end = await start(), asyncio.Event()
+
+    async def work(task, context):
+        await may_end.wait()
+
+    queue.register(Work, work, requires={"server"}, replace=True)
+    draining = await begin_drain(queue, timeout=10)
+    probe.answers.put_nowait(True)
+    await settle()
+    clock.advance(10)
+
+    with pytest.raises(TimeoutError):
+        await draining
     may_end.set()
