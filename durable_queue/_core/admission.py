@@ -502,7 +502,7 @@ async def _check_reused_keys(tx: Transaction, needs: Mapping[str, Sequence[str]]
     """Refuse a cycle through stored tasks that still depend on the deleted holders of some keys."""
     dependents = await tx.dependents_of(list(needs), without=tx.new) if needs else ()
     reused = {id_ for task in dependents for id_ in task.depends_on if id_ in needs}
-    # A key that is stored by now was not deleted. Another queue has just taken it, so the write will conflict.
+    # If another queue has just stored one of these keys, the write will be refused and decided again.
     if reused and not await tx.storage.get_many(reused):
         for task_id in sorted(reused):
             await check_acyclic(tx, task_id, needs[task_id])

@@ -167,14 +167,14 @@ class Successors:
         for key, known in list(self._stopping.items()):
             ids = sorted(task.id for task in (await tx.get_many(known)).values() if is_stopping(task))
             for holder in await tx.key_holders(key) if ids else ():
-                # If its caller has named the handlers in `depends_on`, its inputs do not wait for them yet.
-                has_named = (
+                # A holder may wait for the handlers through its own `depends_on`, while its inputs do not wait yet.
+                may_have_free_inputs = (
                     holder.status is TaskStatus.WAITING
                     and holder.children is None
                     and not holder.behind.issuperset(ids)
                 )
                 # The front of a group may be a retried parent, whose children have to wait in its place.
-                if can_be_deferred(holder, ids) or has_named or holder.in_order:
+                if can_be_deferred(holder, ids) or may_have_free_inputs or holder.in_order:
                     for task in [holder, *[one async for one in walk(tx, [holder])]]:
                         if can_be_deferred(task, ids):
                             tx.put(transitions.defer(task, ids, tx.now))

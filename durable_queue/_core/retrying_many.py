@@ -40,13 +40,13 @@ class Hazard(NamedTuple):
     """A result of a retry of many tasks that its caller is unlikely to want.
 
     Attributes:
-        kind: ``"outdates"`` if the task passes an earlier failure with `in_order`. ``"without_key"`` if the task is a
+        kind: ``"outdates"`` if the task passes an earlier failure with `in_order`. ``"lacks_key"`` if the task is a
             parent whose children run again while it stays ended, because a later task holds its deduplication key.
         task: the task.
         other: the earlier failure, or the holder of the key.
     """
 
-    kind: Literal["outdates", "without_key"]
+    kind: Literal["outdates", "lacks_key"]
     task: StoredTask
     other: StoredTask
 
@@ -106,7 +106,7 @@ async def reopen_group(
         if has_children_at_work and task.deduplication_key is not None:
             holders = await tx.key_holders(task.deduplication_key)
             hazards += [
-                Hazard("without_key", task, holder)
+                Hazard("lacks_key", task, holder)
                 for holder in holders[-1:]
                 if order_key(holder) > order_key(task)
             ]
