@@ -8,7 +8,7 @@ from datetime import timedelta
 
 from consuming_program import queue_at
 
-import durable_queue
+import durable_queue.mailbox
 from durable_queue import RetryPolicy, TaskContext, TaskStateError, task
 
 KEYS = "unnamed", "named", "taking"
@@ -101,6 +101,8 @@ def statuses(queue):
 
 def ask(queue):
     """Make the requests that 0.7.0 has changed, and return what they have done."""
+    # A busy consumer may need more than the usual second for an answer.
+    durable_queue.mailbox.QUERY_TIMEOUT = 60
     id_of = ids(queue)
     queue.retry(id_of["part"], retry_policy=ENDLESS)
     with suppress(TaskStateError):

@@ -240,15 +240,21 @@ def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock):
         def send(title):
             return queue.enqueue(post.bind("/items/7", {"title": title}), group="7", in_order=True)
 
+        def sleep_through(hours):
+            # Without the pause, the queue's thread could retry at any time on the way.
+            queue.pause()
+            clock.advance(timedelta(hours=hours))
+            queue.resume()
+
         ids = [send("Milk"), send("Oat milk")]
         queue.drain()
-        clock.advance(timedelta(hours=23))
+        sleep_through(23)
         ids.append(send("Soy milk"))
         queue.drain()
         assert queue.get_task(ids[0]).attempts == 2
 
         server.fate = lambda body: 200
-        clock.advance(timedelta(hours=2))
+        sleep_through(2)
 
         assert [one.status for one in queue.wait_all(ids)] == ["failed", "failed", "completed"]
     assert server.applied["/items/7"] == [{"title": "Soy milk"}]

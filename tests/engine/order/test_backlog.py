@@ -87,6 +87,20 @@ async def test_the_retry_of_a_whole_line_is_linear(outbox):
     assert await work_with(800) < 10 * await work_with(100)
 
 
+@memory_only
+@pytest.mark.medium
+async def test_the_purge_of_a_deep_tree_is_linear(outbox):
+    """S32.7."""
+
+    async def work_with(depth):
+        await outbox.run(outbox.try_all.bind(["a"], depth))
+        with counted_calls() as calls:
+            assert await outbox.queue.purge() == depth + 3
+            return calls()
+
+    assert await work_with(1200) < 6 * await work_with(300)
+
+
 @atomic_only
 async def test_without_a_consumer_the_first_task_ages_as_a_ready_one(idle_outbox, clock):
     """S32.8."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue import DeadReason, TaskStateError
+from durable_queue import DeadReason, TaskStateError, task
 from durable_queue._operator.change import Change
 from durable_queue.testing import advance
 from tests.engine.common import DAY, FAIL, HOUR, atomic_only, statuses
@@ -132,11 +132,19 @@ async def test_the_way_from_a_change_to_its_active_work_is_kept(idle_outbox, clo
     """S32.7: otherwise a cancel would miss that work, and the next change would start beside it."""
     outbox = idle_outbox
     queue = outbox.queue = outbox.make_queue(retention=HOUR)
+
+    @task
+    async def link(depth: int) -> list[str]:
+        # Each level is older than the next, so that retention has to come back for it.
+        clock.advance(1)
+        return link.bind(depth - 1).output if depth else outbox.send_all.bind(["a", "b"]).output_or([])
+
+    queue.register(link)
     await queue.start()
     outbox.failing, stalled = {"a"}, outbox.stall("b")
-    root = await outbox.add(outbox.try_all.bind(["a", "b"], 2))
-    await outbox.add("c")
+    root = await outbox.add(link.bind(3))
     await outbox.began["b"].wait()
+    await outbox.add("c")
     assert await outbox.sent_so_far() == "ab"
 
     if way == "retention":
@@ -150,7 +158,7 @@ async def test_the_way_from_a_change_to_its_active_work_is_kept(idle_outbox, clo
     stalled.set()
     assert await outbox.sent() == "abc"
     await (advance(queue, clock, DAY / 4) if way == "retention" else queue.purge())
-    links = [one for one in await queue.get_tasks(status="completed") if one.type == "try_all"]
+    links = [one for one in await queue.get_tasks(status="completed") if one.type == "link"]
     # Retention keeps what the cancelled task depends on.
     assert [one.parent_id for one in links] == ([root] if way == "retention" else [])
 

@@ -60,7 +60,17 @@ def test_the_functions_of_one_key_never_overlap():
 
 def test_the_input_of_a_new_holder_waits_for_a_stopping_task_that_the_call_names():
     """S2.15."""
-    tell_stories([294805], draw=story_of_one_key)
+    options = {"name": "call", "type": "function", "deduplication_key": "d1", "deduplicate_running": False}
+    with_input = [Node(inputs=(Use("other", False),), **options), Node(name="other", type="function")]
+    events = [Event("enqueue", growth=Growth([Node(**options)], ("call",))), Event("cancel leaf", which=2)]
+    events += [Event("interrupt leaf", which=1)]
+    events += [
+        Event("enqueue", growth=Growth(with_input, ("call",), behind=3)),
+        Event("cancel leaf", which=1),
+    ]
+    events += [Event("enqueue", growth=Growth(with_input, ("call",), behind=0))]
+
+    tell_stories([294805], draw=lambda number, length: events)
 
 
 def test_the_calls_alone_show_a_queue_that_starts_two_tasks_of_one_key():

@@ -80,8 +80,8 @@ def test_a_task_that_waits_for_its_report_lets_time_pass(seed):
 
 
 @pytest.mark.medium
-def test_a_request_whose_write_has_failed_ends_with_the_patience(seed, tmp_path, monkeypatch):
-    """S33.3."""
+def test_a_request_that_gets_no_answer_ends_with_the_patience(seed, tmp_path, monkeypatch):
+    """S33.3: the consumer cannot store an answer, whether or not it has taken the request by then."""
     monkeypatch.setattr("durable_queue._engine.methods.dispatch.LEAST_PATIENCE", 0)
     path = tmp_path / "tasks.db"
     storage = FlakyStorage(SqliteQueueStorage(path))

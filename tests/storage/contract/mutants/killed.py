@@ -129,14 +129,12 @@ class RefusesUpdates(_AroundSqlite):
 class _InTwoTransactions:
     """Writes the two parts that `split` returns one after the other."""
 
-    waits_for_the_kill = True
-    """Whether it stops between the two. Otherwise a busy machine may let the second come before the test looks."""
-
     async def apply(self, changes):
         tasks = [change for change in changes if not isinstance(change, SaveEntry)]
         entries = [change for change in changes if isinstance(change, SaveEntry)]
         for index, part in enumerate(filter(None, self.split(tasks, entries))):
-            if index and self.waits_for_the_kill:
+            if index:
+                # On a busy machine, the second part could otherwise be stored before the kill.
                 await asyncio.Event().wait()
             await super().apply(part)
 
@@ -157,18 +155,9 @@ class DeletesStepsFirst(_InTwoTransactions, _AroundSqlite):
 
 
 class StoresEntriesLastUnseen(_InTwoTransactions, AtomicJsonFileStorage):
-    """Nobody may look while it writes. Its second write is so slow that a busy machine cannot hide the gap."""
+    """Nobody may look while it writes."""
 
     split = StoresEntriesLast.split
-    waits_for_the_kill = False
-
-    def _commit(self, change):
-        if any(
-            task.status == "completed" and task.id not in self._contents.entries
-            for task in self._contents.tasks.values()
-        ):
-            time.sleep(1)
-        return super()._commit(change)
 
 
 class KeepsOnlySteps(_AroundSqlite):
