@@ -1262,7 +1262,11 @@ class Oracle:
         for item in filter(None, map(self.items.get, expired)):
             if _dead_reason(item) == "expired":
                 # S8.2: a storage that is not prompt may have found an input expired before the task that takes it.
-                inputs = {one.id for one in self._below([item])}.intersection(noticed)
+                earlier = self._below([item])
+                if all(self._state(one) in ACTIVE for one in item.depends_on):
+                    # It looks at a waiting task only when a dependency has ended, so their expiries came first too.
+                    earlier += self._below([item], lambda _: True, lambda one: one.depends_on)
+                inputs = {one.id for one in earlier}.intersection(noticed)
                 has_expired = self._expire([one for one in self._overdue() if one.id in inputs])
                 while has_expired and self._judge(self.items):
                     pass
