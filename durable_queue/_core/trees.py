@@ -161,10 +161,10 @@ async def kept_for_work_below(tx: Transaction, ended: Sequence[StoredTask]) -> d
         tx: where the tasks are read.
         ended: the tasks that are about to be deleted.
     """
-    links = [task for task in ended if task.has_ordered_owner and task.depends_on]
-    # No link is needed below a parent that is deleted too. So a deep tree is not walked again for each batch.
-    owners = {task.parent_id for task in links if task.parent_id}.difference(task.id for task in ended)
-    stored = await tx.get_many(owners)
+    links = {task.id: task for task in ended if task.has_ordered_owner and task.depends_on}
+    # Only a link below a task that stays is of use. So a deep tree is not walked again for each batch.
+    staying = await tx.dependents_of(list(links), without={task.id for task in ended}) if links else []
+    tops = {id_: links[id_] for task in staying for id_ in task.depends_on if id_ in links}
     takers = defaultdict[str, list[str]](list)
 
     def edges(task: StoredTask) -> frozenset[str]:
@@ -172,7 +172,7 @@ async def kept_for_work_below(tx: Transaction, ended: Sequence[StoredTask]) -> d
             takers[output].append(task.id)
         return ids
 
-    below = walk(tx, [task for task in links if task.parent_id in stored], edges=edges)
+    below = walk(tx, tops.values(), edges=edges)
     ways = [(task.id, task.id) async for task in below if not task.status.is_terminal]
     kept = {}
     while ways:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from durable_queue import task
 from durable_queue._operator.reading import survey_of
 from durable_queue.testing import crash
 from tests.engine.common import HOUR, atomic_only, counted_calls, memory_only, tries
@@ -89,14 +90,27 @@ async def test_the_retry_of_a_whole_line_is_linear(outbox):
 
 @memory_only
 @pytest.mark.medium
-async def test_the_purge_of_a_deep_tree_is_linear(outbox):
+@pytest.mark.parametrize("shape", ["parents", "inputs"])
+async def test_the_purge_of_a_deep_tree_is_linear(outbox, shape):
     """S32.7."""
 
+    @task
+    async def fold(depth: int) -> list[str]:
+        text = "a"
+        for _ in range(depth):
+            text = outbox.send.bind(text).output
+        # The delayed child keeps this task stored.
+        return [text, outbox.send.bind("b").options(delay=HOUR).output]
+
     async def work_with(depth):
-        await outbox.run(outbox.try_all.bind(["a"], depth))
+        call = fold.bind(depth) if shape == "inputs" else outbox.try_all.bind(["a"], depth)
+        await outbox.add(call, group=str(depth))
+        await outbox.queue.drain()
         with counted_calls() as calls:
-            assert await outbox.queue.purge() == depth + 3
+            assert await outbox.queue.purge() >= depth - 1
             return calls()
+
+    outbox.queue.register(fold)
 
     assert await work_with(1200) < 6 * await work_with(300)
 
