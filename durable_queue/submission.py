@@ -93,6 +93,10 @@ class TransactionReader(Lookups):
         """Find a task that follows a running one with the same key. Default: none, so only the running one is found."""
         return []
 
+    async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
+        """Find a cycle through a `key` that is used again after a deletion. Default: only the waiting dependents."""
+        return [task.id for task in await self.get_waiting_dependents_of(ids)]
+
     async def get_step_names(self, task: StoredTask) -> list[str]:  # noqa: ARG002 - for overrides
         """See `QueueStorage.get_step_names`."""
         return []

@@ -112,6 +112,9 @@ class _Lookups(TransactionReader):
         rows = self._session.fetch(queries.GET_WAITING_DEPENDENTS, (reading.as_json(ids),))
         return self._session.records(rows)
 
+    async def get_dependent_ids(self, ids: Collection[str]) -> Collection[str]:
+        return [row[0] for row in self._session.fetch(queries.GET_DEPENDENT_IDS, (reading.as_json(ids),))]
+
     async def get_step_names(self, task: StoredTask) -> list[str]:
         return step_rows.names(self._session, task)
 

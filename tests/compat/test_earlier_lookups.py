@@ -24,6 +24,14 @@ def test_keys_and_dependencies_are_looked_up(kind):
     assert (second.status, second.sequence) == (TaskStatus.WAITING, first.sequence + 1)
 
 
+@pytest.mark.parametrize("kind", [Lookups, LookupsWithDependents])
+def test_a_task_with_a_key_may_depend_on_an_unfinished_one(kind):
+    (first,), first_id = enqueue(kind([]))
+    (second,), _ = enqueue(kind([first]), key="k", depends_on=[first_id])
+
+    assert (second.key, second.depends_on) == ("k", (first_id,))
+
+
 @pytest.mark.parametrize(("kind", "finds_it"), [(Lookups, False), (LookupsWithDependents, True)])
 def test_the_follower_of_a_running_task_is_found_with_the_fifth_method(kind, finds_it):
     options = {"deduplication_key": "k", "deduplicate_running": False}

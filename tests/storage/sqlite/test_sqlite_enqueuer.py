@@ -72,6 +72,17 @@ async def test_a_task_is_stored_with_the_changes_of_the_application(app, queue):
     assert (await app.orders(), ids(await queue.get_tasks())) == ([2], [task_id])
 
 
+async def test_a_task_with_a_key_may_wait_for_an_unfinished_one(app, queue):
+    """S32.3: so an outbox with a backlog takes further changes."""
+    enqueuer, options = SqliteEnqueuer(app.connection, queue), {"group": "item", "in_order": True}
+    await app.order(1)
+    first = await app.call(enqueuer.enqueue, Work(1), key="a", **options)
+    second = await app.call(enqueuer.enqueue, Work(2), key="b", **options)
+    await app.commit()
+
+    assert (await queue.get_task(second)).depends_on == (first,)
+
+
 async def test_a_running_queue_notices_the_commit(app, queue, clock):
     """S17.7: within a second, dependents included."""
     await queue.start()
