@@ -95,14 +95,15 @@ class Waits:
             )
             return more_seen_at is not None or not worker.is_idle
 
-        probed_types: list[str] = []
+        was_drained = False
         while True:
             writer.wake()
             with watching(self._parts, None if horizon or retries else ()):
                 if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
-                    if probed_types and all(map(self._parts.limiter.is_gated, probed_types)):
-                        # The queue was drained before, and a probe that has opened no gate is no reason for an error.
-                        break
+                    # If only a probe has used up the time, that is no reason for an error, unless a task runs by now.
+                    left = await self.remains() if was_drained else None
+                    if left is not None and left.scheduled and not self._parts.slots.attempts:
+                        return left
                     raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
@@ -110,7 +111,7 @@ class Waits:
             may_have_more = retries or (horizon and self._parts.timers.has_postponed)
             if may_have_more and await writer.exclusive(has_more):
                 continue
-            probed_types = probed_types or list(unanswered)
+            was_drained = True
             # A probe may have answered during that read.
             has_answer = unanswered != self._parts.limiter.first_polls()
             if not (has_answer or await self._wait_for_first_probes(timeout, began)):

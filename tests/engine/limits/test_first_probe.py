@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, PollingGate, QueueStateError, gates
 from durable_queue.clock import SystemQueueClock
-from durable_queue.testing import advance, run_until_idle, simulate
+from durable_queue.testing import FlakyStorage, advance, run_until_idle, simulate
 from tests.engine.common import HOUR, SECOND, memory_only, settle, tries
 from tests.engine.handlers import succeed
 from tests.helpers.support import Other, Work
@@ -170,30 +170,27 @@ async def test_a_probe_without_an_answer_does_not_use_up_the_patience_of_a_simul
             assert (await queue.drain()).scheduled == 1
 
 
-@pytest.mark.parametrize(("timeout", "answers"), [(10, []), (40, []), (10, [False])])
-async def test_work_that_begins_during_that_wait_causes_no_timeout_error(
-    start, probe, clock, timeout, answers
-):
-    """S14.8: the queue was drained, and only the probe had kept `drain` from returning."""
-    queue, may_end = await start(), asyncio.Event()
+@memory_only
+async def test_an_enqueue_at_the_end_of_that_wait_causes_no_timeout_error(start, storage, clock):
+    """S14.8: one write makes `drain` look again, and the next is under way when the time is up."""
+    flaky = FlakyStorage(storage)
+    queue = await start(storage=flaky)
+    draining, first = await begin_drain(queue, timeout=10), flaky.gate("apply")
+    adding = [asyncio.ensure_future(queue.enqueue(Work()))]
+    await first.reached()
+    adding.append(asyncio.ensure_future(queue.enqueue(Work())))
+    second = flaky.gate("apply")
+    await settle()
+    first.release()
+    await second.reached()
+    await settle()
 
-    async def work(task, context):
-        await may_end.wait()
+    clock.advance(10)
+    await settle()
+    second.release()
 
-    queue.register(Other, work, replace=True)
-    await queue.enqueue(Other(), delay=5)
-    draining = await begin_drain(queue, timeout=timeout)
-    for _ in range(timeout // 5):
-        clock.advance(5)
-        await settle()
-        for answer in answers:
-            probe.answers.put_nowait(answer)
-        await settle()
-
-    try:
-        assert (await draining).scheduled == 1
-    finally:
-        may_end.set()
+    await asyncio.gather(*adding)
+    assert (await draining).scheduled == 3
 
 
 @memory_only
@@ -216,19 +213,25 @@ async def test_the_timeout_applies_to_a_retry_that_drain_has_to_wait_for(start, 
 
 
 @memory_only
-async def test_the_timeout_applies_to_the_work_that_the_answer_has_let_start(start, probe, clock):
-    """S14.8."""
+@pytest.mark.parametrize("opens", [False, True])
+async def test_the_timeout_applies_to_work_that_begins_during_that_wait(start, probe, clock, opens):
+    """S14.8: `drain` never returns while a task runs."""
     queue, may_end = await start(), asyncio.Event()
 
     async def work(task, context):
         await may_end.wait()
 
     queue.register(Work, work, requires={"server"}, replace=True)
+    queue.register(Other, work, replace=True)
     draining = await begin_drain(queue, timeout=10)
-    probe.answers.put_nowait(True)
+    if opens:
+        probe.answers.put_nowait(True)
+    else:
+        await queue.enqueue(Other())
     await settle()
     clock.advance(10)
+    await settle()
+    may_end.set()
 
     with pytest.raises(TimeoutError):
         await draining
-    may_end.set()
