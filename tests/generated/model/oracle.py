@@ -861,10 +861,16 @@ class Oracle:
             fallen = (one for one in self._dependents(item.id) if one.reason == "DependencyFailedError")
             cascading += [one for one in fallen if one not in cascading]
         reach = self._in_order({item.id for item in (*reach, *cascading)})
-        above = self._below(reach, lambda _: True, lambda item: [item.parent] if item.is_owned else [])
+
+        def parents_above(items: Sequence[Item]) -> list[Item]:
+            return self._below(items, lambda _: True, lambda item: [item.parent] if item.is_owned else [])
+
+        above = parents_above(reach)
         # An input that was stored for a spawned task has no parent, so only another task can lead to its tree.
         found = [item for item in replaced if item in reach or item in above]
-        children = [item for item in self._below(replaced) if item.parent]
+        children = [
+            item for item in self._below(replaced) if any(one in replaced for one in parents_above([item]))
+        ]
         return {item.id for item in (*replaced, *children, *self._below(found)) if item.status in REOPENABLE}
 
     def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], one_tree: Collection[str]) -> None:
@@ -1581,7 +1587,10 @@ class Oracle:
 
     def _holder(self, key: str, *, may_settle: bool = True) -> str | None:
         """S2.3, S8.3: a holder that is past its time holds nothing; the consumer settles it to free the key."""
-        active = sorted(self.holders(key), key=lambda item: item.place)
+        # A task that was stored in this very step has no sequence yet, and comes last.
+        active = sorted(
+            self.holders(key), key=lambda item: (item.place[0], item.place[1] is None, *item.place[1:])
+        )
         if self.sees_first_line and active and active[0] not in self._overdue():
             line = active[:1]
             for item in line:

@@ -85,5 +85,9 @@ class Listing(dict[Call, StoredTask]):
     def has_work_below_a_dead_child(self) -> bool:
         return any(call.is_below(child) for child in self.dead if child.owner for call in self.active)
 
+    def is_child_above_work(self, name: str) -> bool:
+        children = [call for call in self if call.name == name and call.owner]
+        return any(call.is_below(child) for child in children for call in self.active)
+
     def having(self, *statuses: TaskStatus) -> list[Call]:
         return [call for call, task in self.items() if task.status in statuses]

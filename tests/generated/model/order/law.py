@@ -74,6 +74,7 @@ class Witness:
                 or not may_start(task)
                 or active.intersection(call.needs)
                 or self._is_cleanup(call)
+                or self._takes_turns(call)
                 or any(other.may_precede(call) for other in self.listed.busy)
                 or any(child.root.shares_order_with(root) for child in stopping)
                 or any(other.is_below(call) for other in self.listed.active)
@@ -88,6 +89,13 @@ class Witness:
             self.listed[one].id in task.tolerated for one in self.listed.dead if one.name in call.needs
         )
         return bool(call.needs) and (runs_anyway or takes_default) and task.status is TaskStatus.PENDING
+
+    def _takes_turns(self, call: Call) -> bool:
+        """S7.18: tasks that crashes have interrupted may have their last runs one at a time."""
+        running = self.listed.having(TaskStatus.RUNNING)
+        return bool(self.listed[call].interruptions) and any(
+            self.listed[one].interruptions for one in running
+        )
 
     def _list(self, records: Iterable[StoredTask]) -> Listing:
         return Listing((self.calls[task.payload["name"]], task) for task in records)
@@ -105,7 +113,9 @@ class Witness:
         others = [other for other in beside if other.root.shares_order_with(root)]
         demand(not others, "one at a time", f"{call} starts while {others} is at work")
         earlier = [other for other in listed.active if other.root.precedes(root)]
-        demand(not earlier, "no task overtakes", f"{call} starts before {earlier} has ended")
+        # A cancel and the retry of an earlier task may both come between a claim and the call of its function.
+        is_stopping = listed[call].cancel_requested
+        demand(not earlier or is_stopping, "no task overtakes", f"{call} starts before {earlier} has ended")
         later = [other for other in self.calls.values() if other.has_completed and root.precedes(other)]
         demand(not later, "no old call after a newer one", f"{call} starts after {later} has completed")
         if root.order:

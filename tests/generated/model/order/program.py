@@ -175,6 +175,9 @@ class Program:
             case "delete" if listed.has_work_below_a_dead_child:
                 # A known limit: without that child, a cancel of the root no longer reaches the work.
                 return NOT_MADE
+            case "retry" if act.options.get("fresh") and listed.is_child_above_work(act.target):
+                # S23.6: that detaches the work, so the root would not wait for it if the child ended first.
+                return NOT_MADE
             case "purge" | "purge dead":
                 return await queue.purge(**act.options)
             case "replay all":
