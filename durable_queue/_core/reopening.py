@@ -343,7 +343,9 @@ async def _current_dependents(
     tx: Transaction, ids: Iterable[str], *, without: Iterable[str]
 ) -> dict[str, StoredTask]:
     """Return what `cascaded_from` finds, except outdated tasks with `in_order`, which would make a retry fail."""
-    cascaded = await cascaded_from(tx, ids, without=without)
+    found = await cascaded_from(tx, ids, without=without)
+    # The order matters for two parents with one key, since only the later can be put behind the other.
+    cascaded = {task.id: task for task in sorted(found.values(), key=order_key)}
     # An outdated parent stays in, so that the retry of its child is refused.
     childless = [task for task in cascaded.values() if task.children is None]
     return leaving_out(cascaded, await passed_among(tx, childless))

@@ -132,6 +132,38 @@ async def test_the_later_parent_becomes_a_successor_and_keeps_the_key(backups, c
     assert caplog.messages == []
 
 
+async def test_two_parents_that_fell_with_one_task_are_reopened_in_their_order(make_queue):
+    """S23.6: although the later parent is nearer to that task."""
+    attempts = []
+
+    @task
+    async def fetch() -> str:
+        attempts.append("fetch")
+        if len(attempts) == 1:
+            raise OSError
+        return "data"
+
+    @task
+    async def convert(text: str) -> str:
+        return text.upper()
+
+    @task
+    async def job(converts: bool) -> str:
+        fetched = fetch.bind().options(key="shared").output
+        return convert.bind(fetched).output if converts else fetched
+
+    queue, ids = make_queue(tasks=[fetch, convert, job]), []
+    await queue.start()
+    for converts in (True, False):
+        ids.append(await queue.enqueue(job.bind(converts), deduplication_key="job"))
+        await queue.drain()
+    [shared] = [one for one in await queue.get_tasks() if one.key]
+
+    await queue.retry(shared.id, dependents=True)
+
+    assert [await queue.result(one) for one in ids] == ["DATA", "data"]
+
+
 async def test_a_parent_does_not_become_the_successor_of_a_later_task(backups, clock, caplog):
     """S6.3, S6.17: `retry_group` runs its children all the same, and says so."""
     [old] = await backups.let_fail(clock, "a", as_successors=False)
