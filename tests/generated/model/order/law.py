@@ -76,7 +76,7 @@ class Witness:
                 or self._is_cleanup(call)
                 or self._takes_turns(call)
                 or any(other.may_precede(call) for other in self.listed.busy)
-                or any(child.root.shares_order_with(root) for child in stopping)
+                or (root.order and any(child.root.order == root.order for child in stopping))
                 or any(other.is_below(call) for other in self.listed.active)
             )
             demand(has_reason, "nothing waits in vain", f"{call} could start")

@@ -46,8 +46,9 @@ class Retry:
         if any(self._before[call].children and one.may_precede(call) for call in asked for one in asked):
             reasons.add("its children would overtake")
         stored = {call.name for call in self._before}
+        with_trees = [call for call in self._before.dead if call in asked or call.root in asked]
         if spreads and any(
-            self._before[call].children and not stored.issuperset(call.needs) for call in asked
+            self._before[call].children and not stored.issuperset(call.needs) for call in with_trees
         ):
             # That parent lacks an output and stays ended, so its other children would be retried alone.
             reasons.add("its parent has ended")
