@@ -1545,7 +1545,7 @@ class Oracle:
         self.events.append((f"Task{status.capitalize()}", item.id))
 
     def _reopen(self, item: Item, one_tree: Collection[str] = ()) -> None:
-        predecessor = None
+        predecessor, ahead = None, []
         if (key := item.node.deduplication_key) and (holder := self._holder(key)):
             may_follow = item.node.policy != "run" and (
                 item.has_started or item.reason != "DependencyFailedError"
@@ -1560,10 +1560,11 @@ class Oracle:
                 )
                 if not (item.children and is_earlier):
                     raise RefusedError("TaskStateError")
-                item.wait_behind([holder])
+                ahead = [holder]
         self._resume(self._resumable(item))
         if self._blockers(item):
             raise RefusedError("TaskStateError")
+        item.wait_behind(ahead)
         item.status = "waiting"
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
