@@ -86,7 +86,7 @@ class Listing(dict[Call, StoredTask]):
         return any(call.is_below(child) for child in self.dead if child.owner for call in self.active)
 
     def is_child_above_work(self, name: str) -> bool:
-        children = [call for call in self if call.name == name and call.owner]
+        children = [call for call in self if call.name == name and call.parent]
         return any(call.is_below(child) for child in children for call in self.active)
 
     def having(self, *statuses: TaskStatus) -> list[Call]:

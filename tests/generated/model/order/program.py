@@ -176,7 +176,7 @@ class Program:
                 # A known limit: without that child, a cancel of the root no longer reaches the work.
                 return NOT_MADE
             case "retry" if act.options.get("fresh") and listed.is_child_above_work(act.target):
-                # S23.6: that detaches the work, so the root would not wait for it if the child ended first.
+                # A known limit: that cancels and detaches the work (S23.6), which can end the root's wait for it.
                 return NOT_MADE
             case "purge" | "purge dead":
                 return await queue.purge(**act.options)
