@@ -95,28 +95,30 @@ class Waits:
             )
             return more_seen_at is not None or not worker.is_idle
 
-        was_drained = False
+        limiter = self._parts.limiter
+        left: DrainResult | None = None
+        probed: Collection[str] = ()
         while True:
             writer.wake()
             with watching(self._parts, None if horizon or retries else ()):
                 if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
-                    # If only a probe has used up the time, that is no reason for an error, unless a task runs by now.
-                    left = await self.remains() if was_drained else None
-                    if left is not None and left.scheduled and not self._parts.slots.attempts:
+                    if left is not None and all(map(limiter.is_gated, probed)):
+                        # The queue was drained before, and a probe that has opened no gate is no reason for an error.
                         return left
                     raise TimeoutError(f"the queue was not drained within {timeout}")
             if status.state is not RunState.RUNNING:
                 raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
-            unanswered = self._parts.limiter.first_polls()
+            unanswered = limiter.first_polls()
             may_have_more = retries or (horizon and self._parts.timers.has_postponed)
             if may_have_more and await writer.exclusive(has_more):
                 continue
-            was_drained = True
-            # A probe may have answered during that read.
-            has_answer = unanswered != self._parts.limiter.first_polls()
+            left, probed = await self.remains(), unanswered
+            if not probed:
+                return left
+            # A probe may have answered during those reads.
+            has_answer = unanswered != limiter.first_polls()
             if not (has_answer or await self._wait_for_first_probes(timeout, began)):
-                break
-        return await self.remains()
+                return left
 
     async def _wait_for_first_probes(self, timeout: timedelta | None, began: float) -> bool:
         """Wait for the first probes of the gates that ready tasks need; return whether `drain` has to look again.

@@ -171,8 +171,35 @@ async def test_a_probe_without_an_answer_does_not_use_up_the_patience_of_a_simul
 
 
 @memory_only
-async def test_an_enqueue_at_the_end_of_that_wait_causes_no_timeout_error(start, storage, clock):
-    """S14.8: one write makes `drain` look again, and the next is under way when the time is up."""
+@pytest.mark.parametrize("answers", [[], [False]])
+async def test_work_that_begins_during_that_wait_causes_no_timeout_error(start, probe, clock, answers):
+    """S14.8: the queue was drained, and the result is what was left then."""
+    queue, may_end = await start(), asyncio.Event()
+
+    async def work(task, context):
+        await may_end.wait()
+
+    queue.register(Other, work, replace=True)
+    await queue.enqueue(Other(), delay=5)
+    draining = await begin_drain(queue, timeout=10)
+    clock.advance(5)
+    await settle()
+    for answer in answers:
+        probe.answers.put_nowait(answer)
+    await settle()
+    clock.advance(5)
+    await settle()
+    may_end.set()
+
+    assert (await draining).scheduled == 2
+
+
+@memory_only
+@pytest.mark.parametrize("opens", [False, True])
+async def test_a_write_that_stalls_does_not_keep_drain_beyond_its_timeout(
+    start, storage, probe, clock, opens
+):
+    """S14.8."""
     flaky = FlakyStorage(storage)
     queue = await start(storage=flaky)
     draining, first = await begin_drain(queue, timeout=10), flaky.gate("apply")
@@ -183,14 +210,17 @@ async def test_an_enqueue_at_the_end_of_that_wait_causes_no_timeout_error(start,
     await settle()
     first.release()
     await second.reached()
+    probe.answers.put_nowait(opens)
     await settle()
 
     clock.advance(10)
     await settle()
+    has_ended = draining.done()
     second.release()
-
     await asyncio.gather(*adding)
-    assert (await draining).scheduled == 3
+
+    assert has_ended
+    assert isinstance(draining.exception(), TimeoutError) == opens
 
 
 @memory_only
@@ -213,25 +243,38 @@ async def test_the_timeout_applies_to_a_retry_that_drain_has_to_wait_for(start, 
 
 
 @memory_only
-@pytest.mark.parametrize("opens", [False, True])
-async def test_the_timeout_applies_to_work_that_begins_during_that_wait(start, probe, clock, opens):
-    """S14.8: `drain` never returns while a task runs."""
+async def test_the_timeout_applies_to_the_work_that_the_answer_has_let_start(start, probe, clock):
+    """S14.8."""
     queue, may_end = await start(), asyncio.Event()
 
     async def work(task, context):
         await may_end.wait()
 
     queue.register(Work, work, requires={"server"}, replace=True)
-    queue.register(Other, work, replace=True)
     draining = await begin_drain(queue, timeout=10)
-    if opens:
-        probe.answers.put_nowait(True)
-    else:
-        await queue.enqueue(Other())
+    probe.answers.put_nowait(True)
     await settle()
     clock.advance(10)
     await settle()
     may_end.set()
+
+    with pytest.raises(TimeoutError):
+        await draining
+
+
+@memory_only
+async def test_the_timeout_applies_to_a_retry_of_the_work_that_the_answer_has_let_start(start, probe, clock):
+    """S14.8."""
+    queue = await start()
+
+    async def fail(task, context):
+        raise OSError
+
+    queue.register(Work, fail, requires={"server"}, retry_policy=tries(2, HOUR), replace=True)
+    draining = await begin_drain(queue, retries=True, timeout=10)
+    probe.answers.put_nowait(True)
+    await settle()
+    clock.advance(10)
 
     with pytest.raises(TimeoutError):
         await draining
