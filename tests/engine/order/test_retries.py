@@ -163,6 +163,24 @@ async def test_the_way_from_a_change_to_its_active_work_is_kept(idle_outbox, clo
     assert [one.parent_id for one in links] == ([root] if way == "retention" else [])
 
 
+async def test_the_next_change_waits_for_the_handler_that_a_fresh_retry_of_a_child_has_detached(outbox):
+    """S32.1, S23.6. The walks leave this step out, because of the limit in S32.7."""
+    queue = outbox.queue
+    outbox.failing, stalled = {"a"}, outbox.stall("b")
+    await outbox.add(outbox.try_all.bind(["a", "b"], 0))
+    await outbox.began["b"].wait()
+    await outbox.add("c")
+    assert await outbox.sent_so_far() == "ab"
+    outbox.failing = set()
+    [child] = [one for one in await queue.get_tasks() if one.type == "send_all"]
+
+    await queue.retry(child.id, fresh=True)
+
+    assert await outbox.sent_so_far() == "ab"
+    stalled.set()
+    assert await outbox.sent() == "ababc"
+
+
 @pytest.mark.parametrize("way", ["delete", "fresh"])
 async def test_a_child_that_has_lost_its_parent_is_never_retried(outbox, way):
     """S32.6."""

@@ -8,7 +8,13 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from durable_queue import DependencyFailurePolicy, StoredTask, TaskStatus
+from tests.generated.model.oracle import MOST_INTERRUPTIONS
 from tests.generated.model.order.facts import Call, Listing, demand
+
+
+def _is_last_run(task: StoredTask) -> bool:
+    """Whether a task was interrupted before, and one more interruption would fail it."""
+    return task.interruptions >= (1 if task.type == "once" else MOST_INTERRUPTIONS)
 
 
 class Witness:
@@ -91,11 +97,9 @@ class Witness:
         return bool(call.needs) and (runs_anyway or takes_default) and task.status is TaskStatus.PENDING
 
     def _takes_turns(self, call: Call) -> bool:
-        """S7.18: tasks that crashes have interrupted may have their last runs one at a time."""
+        """S7.18: two tasks do not have their last runs at once."""
         running = self.listed.having(TaskStatus.RUNNING)
-        return bool(self.listed[call].interruptions) and any(
-            self.listed[one].interruptions for one in running
-        )
+        return _is_last_run(self.listed[call]) and any(_is_last_run(self.listed[one]) for one in running)
 
     def _list(self, records: Iterable[StoredTask]) -> Listing:
         return Listing((self.calls[task.payload["name"]], task) for task in records)
