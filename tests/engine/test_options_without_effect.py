@@ -178,6 +178,7 @@ async def test_looking_for_a_task_that_waits_for_the_slot_costs_no_read(queue, s
         (6, "cancel twice", 1),
         (4, "cancel", 0),
         (6, "read", 0),
+        (6, "read before", 0),
         (6, "force", 0),
         (6, "group", 0),
     ],
@@ -189,6 +190,8 @@ async def test_a_coroutine_that_completes_long_after_a_cancel_gets_a_warning(
     has_begun, may_end = asyncio.Event(), asyncio.Event()
 
     async def transcode(task, context):
+        if how == "read before":
+            context.raise_if_cancelled()
         has_begun.set()
         await may_end.wait()
         return how == "read" and context.cancellation_requested

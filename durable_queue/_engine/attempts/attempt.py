@@ -608,8 +608,10 @@ class Attempt:
             self._cancel_called_at = self._services.clock.monotonic()
 
     def _warn_if_cancel_was_missed(self, cancelled_at: float) -> None:
-        """Warn if a coroutine has returned long after a `cancel`, and has never seen the request."""
-        if self._type is None or self._type.is_plain or self._backend.has_seen_request or self._stop_reasons:
+        """Warn if a coroutine has returned long after a `cancel`, and has never looked for a request."""
+        # A function that has looked before has chosen its last point for giving up.
+        has_looked = self._backend.has_asked or self._backend.has_seen_request
+        if self._type is None or self._type.is_plain or has_looked or self._stop_reasons:
             return
         is_late = self._services.clock.monotonic() - cancelled_at > OVERDUE_SECONDS
         if is_late and isinstance(self.outcome, Completed) and self._backend.has_begun:

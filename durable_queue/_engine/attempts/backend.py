@@ -84,6 +84,7 @@ class Backend(ABC):
         is_cancel_requested: whether cancellation was requested; reading this does not count as seeing it.
         has_seen_request: whether the handler has seen that, which includes being cancelled because of it.
         has_read_request: whether the handler itself has read it from its context.
+        has_asked: whether the handler itself has asked its context for a request, whatever the answer was.
         has_begun: whether the handler has been called.
         has_marked: whether it has marked its effect.
         has_ended: whether the attempt is over.
@@ -98,7 +99,7 @@ class Backend(ABC):
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
-    has_read_metadata = is_in_middleware = has_read_request = has_begun = False
+    has_read_metadata = is_in_middleware = has_read_request = has_asked = has_begun = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     context: weakref.ref[Any] | None = None
@@ -137,8 +138,10 @@ class Backend(ABC):
     def read_request(self) -> bool:
         """Do what `see_request` does, for code that asks its context."""
         is_requested = self.see_request()
-        if is_requested and not self.is_in_middleware:
-            self.has_read_request = True
+        if not self.is_in_middleware:
+            self.has_asked = True
+            if is_requested:
+                self.has_read_request = True
         return is_requested
 
     def check_finished(self) -> None:
