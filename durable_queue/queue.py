@@ -924,7 +924,8 @@ class DurableQueue:
 
         If a ready task needs a `PollingGate`, it waits for the first answer of that gate's probe. If the next poll is
         due or `timeout` ends before then, the gate counts as closed. Under a fake clock, that wait lasts two real
-        seconds at most.
+        seconds at most. If no gate opens, `timeout` raises no error, and a task that has started during that wait may
+        still run.
 
         Args:
             within: also wait for the tasks and the runs of schedules that are due within this time.

@@ -119,6 +119,9 @@ class Waits:
             has_answer = unanswered != limiter.first_polls()
             if not (has_answer or await self._wait_for_first_probes(timeout, began)):
                 return left
+            if not all(map(limiter.is_gated, probed)):
+                # The gate may be closed again by the timeout, when its tasks have made these counts wrong.
+                left = None
 
     async def _wait_for_first_probes(self, timeout: timedelta | None, began: float) -> bool:
         """Wait for the first probes of the gates that ready tasks need; return whether `drain` has to look again.

@@ -243,7 +243,8 @@ async def test_the_timeout_applies_to_a_retry_that_drain_has_to_wait_for(start, 
 
 
 @memory_only
-async def test_the_timeout_applies_to_the_work_that_the_answer_has_let_start(start, probe, clock):
+@pytest.mark.parametrize("stays_open", [True, False])
+async def test_the_timeout_applies_to_the_work_that_the_answer_has_let_start(start, probe, clock, stays_open):
     """S14.8."""
     queue, may_end = await start(), asyncio.Event()
 
@@ -251,8 +252,11 @@ async def test_the_timeout_applies_to_the_work_that_the_answer_has_let_start(sta
         await may_end.wait()
 
     queue.register(Work, work, requires={"server"}, replace=True)
-    draining = await begin_drain(queue, timeout=10)
+    draining = await begin_drain(queue, timeout=40)
     probe.answers.put_nowait(True)
+    await settle()
+    probe.answers.put_nowait(stays_open)
+    clock.advance(30)
     await settle()
     clock.advance(10)
     await settle()
