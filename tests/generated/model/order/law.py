@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 
 from durable_queue import DependencyFailurePolicy, StoredTask, TaskStatus
+from durable_queue.tasks import CLAIMABLE_STATUSES
 from tests.generated.model.oracle import MOST_INTERRUPTIONS
 from tests.generated.model.order.facts import Call, Listing, demand
 
@@ -88,13 +89,13 @@ class Witness:
             demand(has_reason, "nothing waits in vain", f"{call} could start")
 
     def _is_cleanup(self, call: Call) -> bool:
-        """S4.10: such a task is pending while it waits for the trees of its dependencies."""
+        """S4.10: such a task is ready while it waits for the trees of its dependencies, also before a retry."""
         task = self.listed[call]
         runs_anyway = task.on_dependency_failure is DependencyFailurePolicy.RUN
         takes_default = any(
             self.listed[one].id in task.tolerated for one in self.listed.dead if one.name in call.needs
         )
-        return bool(call.needs) and (runs_anyway or takes_default) and task.status is TaskStatus.PENDING
+        return bool(call.needs) and (runs_anyway or takes_default) and task.status in CLAIMABLE_STATUSES
 
     def _takes_turns(self, call: Call) -> bool:
         """S7.18: two tasks do not have their last runs at once."""
