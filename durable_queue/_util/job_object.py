@@ -1,4 +1,4 @@
-"""The job objects of Windows, for the process pool and for shell jobs; empty on other systems."""
+"""The job objects of Windows, for the process pool and for process trees; empty on other systems."""
 
 from __future__ import annotations
 

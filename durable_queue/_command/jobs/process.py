@@ -13,8 +13,9 @@ from datetime import timedelta
 from pathlib import Path
 from typing import IO
 
-from durable_queue._command.jobs.process_tree import Command, ProcessTree
+from durable_queue._command.jobs.process_tree import Command, start_tree
 from durable_queue._command.jobs.start_errors import describe_start_error
+from durable_queue._util.process_tree import ProcessTree
 
 _MAX_DESCRIPTORS = 64
 """How many children are watched through a file descriptor; the logs need the other descriptors."""
@@ -71,7 +72,7 @@ class Processes:
             TimeoutError: it took too long; its whole tree was ended.
         """
         try:
-            tree = ProcessTree(command, cwd, env, output)
+            tree = start_tree(command, cwd, env, output)
         except OSError as error:
             raise NotStartedError(describe_start_error(error, command, cwd, env)) from None
         self._alive.add(tree)
