@@ -436,6 +436,13 @@ REPEATED_AFTER_SIGNAL = Notice(
     "left half a result; if the function must not run twice, give it rerun_interrupted=False",
 )
 
+KEPT_AFTER_SIGTERM = Notice(
+    "sigterm",
+    "a task of {} has returned a path just after SIGTERM, and completes. If that signal has also ended its subprocess, "
+    "and the function does not check the exit status, the file is incomplete; start the subprocess with "
+    "TaskContext.current().popen, which checks it",
+)
+
 MIGRATION_LOSES_FACTS = Notice(
     "migrate",
     "migrate of {} has moved or removed a value that was stored with its subclass or its unset fields; at a new place, "

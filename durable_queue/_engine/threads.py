@@ -55,7 +55,10 @@ class Job:
 
     Attributes:
         done: gets what the function returns or raises, once the job has been passed to `deliver`.
+        thread: the id of the thread that runs it; 0 before that.
     """
+
+    thread = 0
 
     def __init__(
         self, function: Callable[[], Any], on_start: Callable[[], object] | None, unfinished: set[Job]
@@ -67,6 +70,7 @@ class Job:
 
     def run(self) -> None:
         """Call the function in this thread."""
+        self.thread = threading.get_ident()
         if self._on_start is not None:
             call_in(self.done.get_loop(), self._on_start)
         try:
@@ -115,6 +119,11 @@ class Threads(ABC):
     def is_busy(self) -> bool:
         """Whether a function has not returned yet; true beyond the end of its event loop, and safe in any thread."""
         return bool(self._unfinished)
+
+    @property
+    def busy_ids(self) -> set[int]:
+        """The ids of the threads whose functions have not returned yet."""
+        return {job.thread for job in self._unfinished.copy()}
 
     async def run(self, function: Callable[[], Any], on_start: Callable[[], object] | None = None) -> Any:
         """Call a function in a thread, in a copy of the current context, and return what it returns.

@@ -6,6 +6,7 @@ import asyncio
 import contextvars
 import inspect
 import json
+import os
 import pickle
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
@@ -55,7 +56,7 @@ MAX_CAUSES = 50
 
 
 class RemoteBackend(Backend):
-    """A subclass connects it to the queue: it sets `is_cancel_requested`, and implements `report_progress`.
+    """A subclass connects it to the queue: it calls `request_cancel`, and implements `report_progress`.
 
     Args:
         task: the running record.
@@ -98,12 +99,21 @@ class RemoteBackend(Backend):
             return RemoteError(error, dumps, handler)
         finally:
             self.has_ended = True
+            if self.programs:
+                self.cut_off_programs()
+                self.wait_for_programs()
+
+    @property
+    def lock_name(self) -> str:
+        # The same as in the queue's process, which is the parent of a pool's.
+        return super().lock_name + (f" {os.getppid()}" if self._simulated_time else "")
 
     def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)
         self._function = handler if isinstance(task, Arguments) else None
         value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
         self.has_returned = True
+        self.check_programs()
         calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
         for call in calls:
             call.is_used = True
@@ -121,6 +131,7 @@ class RemoteBackend(Backend):
         while inspect.isawaitable(value):
             # The handler is a plain wrapper around a coroutine function.
             value = self.call(_awaited(value))
+        self.check_programs()
         if value is None:
             self.check_finished()
         return value

@@ -50,7 +50,7 @@ class FakeTaskContext(TaskContext):
     """The `TaskContext` that `make_context` returns. It also tells what the task has done with it.
 
     Inside a ``with`` block, `TaskContext.current` returns this context. Leaving the block raises `TaskStateError` if a
-    step was never awaited.
+    step was never awaited, or if a program from `popen` still runs.
     """
 
     def __init__(self, backend: LoneBackend) -> None:
@@ -105,6 +105,13 @@ class FakeTaskContext(TaskContext):
         if self._tokens:
             return
         self._lone.end_loop()
+        try:
+            for program in tuple(self._lone.programs) if kind is None else ():
+                program.raise_if_unfinished()
+        finally:
+            if self._lone.programs:
+                self._lone.cut_off_programs()
+                self._lone.wait_for_programs()
         unawaited = self._lone.drop_new_steps()
         if unawaited and kind is None and self.postponed_until is None:
             raise TaskStateError(

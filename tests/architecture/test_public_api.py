@@ -157,6 +157,7 @@ SIGNATURES = {
     DurableQueue.release: "task_id, *, group",
     DurableQueue.explain_group: "group",
     TaskContext.wait_cancelled: "",
+    TaskContext.popen: "args, *, grace, check, **options",
     TaskContext.hand_off: "reference, *, deadline",
     TaskContext.dependency_results: "",
     TaskContext.report_progress: "fraction, message",

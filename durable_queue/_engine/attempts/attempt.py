@@ -14,6 +14,8 @@ An attempt may skip phases, for example when the cache has its result. An error 
 attempt ends, and so the phase says whose error it is. In "calling" and "awaiting_steps" it is the handler's, and the
 rules of the task's type apply to it. In "preparing" and "returned" it is the queue's own, such as a bad payload.
 An attempt waits for its steps after an error too, so that none of them runs beside the next attempt.
+For the same reason it ends the programs of `context.popen` and waits for them, and a repeated attempt first waits for
+those that a killed process has left.
 
 Only the attempt assigns to its attributes. It moves itself as far as "ended", and then tells its owner. The owner
 moves it between the last two phases, by calling `conclusion` and `on_unwritten`.
@@ -62,7 +64,12 @@ from durable_queue._core.children import NewTasks
 from durable_queue._core.failures import cut_off_failure, no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._engine.attempts.backend import HandlerReturn, current_backend, timeout_error
+from durable_queue._engine.attempts.backend import (
+    PROGRAM_POLL_SECONDS,
+    HandlerReturn,
+    current_backend,
+    timeout_error,
+)
 from durable_queue._engine.attempts.cached import CachedAttempt
 from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.errors import (
@@ -81,6 +88,7 @@ from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
 from durable_queue._engine.notices import (
     IGNORES_CANCEL,
+    KEPT_AFTER_SIGTERM,
     OUTLASTS_TIMEOUT,
     REPEATED_AFTER_SIGNAL,
     RETRIED_AFTER_EXPIRY,
@@ -237,6 +245,10 @@ class Attempt:
         """Whether the handler or one of its steps runs in a thread."""
         return self.is_in_thread or (self._backend.steps is not None and self._backend.steps.threads > 0)
 
+    def has_running_programs(self) -> bool:
+        """Return whether the attempt is under way, and a program of its task still runs."""
+        return self.is_running and self._backend.has_running_programs()
+
     @property
     def hand_off(self) -> HandedOff | None:
         """The hand-off that the handler has asked for, or None."""
@@ -287,8 +299,12 @@ class Attempt:
                 outcome = await self._run()
                 self._phase = "awaiting_steps"
             finally:
-                if (backend.steps is not None or backend.new_steps) and not process.in_forked_child:
-                    await self._finish_steps()
+                try:
+                    if (backend.steps is not None or backend.new_steps) and not process.in_forked_child:
+                        await self._finish_steps()
+                finally:
+                    if (backend.programs or self._runner is not None) and not process.in_forked_child:
+                        await self._end_programs()
             self.outcome = outcome
         except BaseException as error:
             # If the handler has forked, the child process must not go on as a second queue.
@@ -313,6 +329,9 @@ class Attempt:
         services, task_type = self._services, self._type
         if services.pacer is not None or open_simulations:
             await self._begin_in_simulation()
+        if self.task.attempts > 1 or self.task.attempts_reset or self.task.interruptions:
+            while self._backend.has_running_programs():  # noqa: ASYNC110 - they belong to another process
+                await asyncio.sleep(PROGRAM_POLL_SECONDS)
         # With `cache_by`, the look-up comes first and then checks the marker itself.
         if services.storage.has_markers and (self._stand_in or not (task_type and task_type.cache_by)):
             await services.raise_if_marked(self.task)
@@ -378,9 +397,15 @@ class Attempt:
         # The paths that a parent passes on to its children are not its result.
         result = None if self._backend.taken else value
         interruptions = self._owner.interruptions
-        return await interruptions.may_have_spoiled(
-            self.task, result, subprocesses, is_cached=bool(task_type.cache) and task_type.cache_by is None
-        )
+        is_cached = bool(task_type.cache) and task_type.cache_by is None
+        if not await interruptions.may_have_spoiled(self.task, result, subprocesses, is_cached=is_cached):
+            return False
+        # An uncached call may also have sent a mail, so only Ctrl+C has it repeated.
+        if is_cached or interruptions.is_ctrl_c:
+            return True
+        if interruptions.is_signal_recent:
+            task_type.notices.warn(KEPT_AFTER_SIGTERM)
+        return False
 
     async def _ask_cache(
         self, task: StoredTask, task_type: TaskType, instance: object, results: Results | None
@@ -457,6 +482,21 @@ class Attempt:
                 f"the step {unawaited[0]!r} was never awaited, so it has not run; "
                 "write await context.step(...), or in a plain function context.call(context.step(...))"
             )
+
+    async def _end_programs(self) -> None:
+        """End the programs that the handler has left running, and wait until they are gone, even if cancelled."""
+        if self._runner is not None and (self._phase != "calling" or self._runner.watches_hand_offs):
+            # A handler elsewhere has seen to its programs itself, unless its process was killed during the call.
+            return
+        cancellation = None
+        while self._backend.has_running_programs():
+            self._backend.cut_off_programs()
+            try:
+                await asyncio.sleep(PROGRAM_POLL_SECONDS)
+            except asyncio.CancelledError as error:
+                cancellation = error
+        if cancellation is not None:
+            raise cancellation
 
     def _on_main_done(self, main: asyncio.Task[None]) -> None:
         """End an attempt that `_main` has not ended: it was cancelled, perhaps before its first line, or it exits."""
@@ -587,7 +627,10 @@ class Attempt:
         """Raise TaskCancelledError if the handler has seen a request to stop, and then returned None.
 
         The coroutine handler of a task class is exempt: it is promised that any return completes its task.
+        But no handler completes if one of its programs has not done its work.
         """
+        if self._backend.programs:
+            self._backend.check_programs()
         can_give_up = self._type is not None and (self._type.is_plain or self._type.signature is not None)
         if value is None and can_give_up and self._backend.requested is None:
             self._backend.check_finished()
@@ -711,14 +754,14 @@ class Attempt:
         runs_once = task_type.signature is not None and not task_type.rerun_interrupted
         # A cancellation strikes anywhere, even if the function has read the request on its way out.
         has_given_up = backend.has_read_request and not isinstance(error, asyncio.CancelledError)
-        return runs_once and backend.has_begun and not has_given_up
+        return runs_once and backend.has_begun and (backend.has_lost_program or not has_given_up)
 
     def _has_ended_between_steps(self, error: BaseException) -> bool:
         """Whether a stop has ended a thread, and each step that the thread had begun is stored."""
         steps = self._backend.steps
         # A coroutine may have been cancelled in the middle of an effect that is no step.
         is_orderly = self._cancellation is None and isinstance(error, TaskCancelledError)
-        return is_orderly and steps is not None and not steps.unfinished
+        return is_orderly and steps is not None and not (steps.unfinished or self._backend.has_lost_program)
 
     def _is_from_handler(self, error: BaseException) -> bool:
         # A step's result that cannot be encoded is the queue's error, like a handler's result that cannot.

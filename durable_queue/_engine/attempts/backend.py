@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 import weakref
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import cattrs
 
-from durable_queue._engine.attempts.running_step import RunningStep, running_step
+from durable_queue._engine.attempts.running_step import RunningStep, StartedProgram, running_step
 from durable_queue._engine.caching.drift import Ran
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
@@ -21,6 +22,7 @@ from durable_queue._util import running
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
+from durable_queue._util.subprocesses import has_lock_file
 from durable_queue.calls import Call
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
 from durable_queue.storage import StoredStep
@@ -30,6 +32,9 @@ if TYPE_CHECKING:
     from durable_queue.encryption._cipher import MarkerCipher
 
 T = TypeVar("T")
+
+PROGRAM_POLL_SECONDS = 0.02
+"""How often a wait looks whether programs have ended. Nobody is notified of the end of a process group."""
 
 current_backend: ContextVar[Backend | None] = running.current_backend
 """The backend of the handler that runs here, or that has started this task or thread (S7.7)."""
@@ -91,6 +96,7 @@ class Backend(ABC):
         has_returned: whether the handler has returned; its steps may still run.
         spawned: the tasks to store if it returns.
         taken: the calls that the handler has made, or whose outputs it has taken.
+        programs: those that it has started. A program leaves the list with its block, unless it was cut off.
         has_read_dependencies: whether it has asked for them, so that its result depends on more than its arguments.
         has_read_metadata: whether the handler itself has asked for that, and not its middleware.
         is_in_middleware: whether `call_inside` or `await_inside` is outside the handler, as middleware is.
@@ -102,6 +108,7 @@ class Backend(ABC):
     has_read_metadata = is_in_middleware = has_read_request = has_asked = has_begun = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
+    programs: Sequence[StartedProgram] = ()
     context: weakref.ref[Any] | None = None
     exceeded: timedelta | None = None
 
@@ -124,16 +131,63 @@ class Backend(ABC):
         if not self.is_cancel_requested:
             return False
         self.has_seen_request = True
-        step, steps = running_step.get(), self.running_steps
-        if step is not None and step in steps:
-            steps = (step, *step.outer)
-        elif only_caller or (step is None and current_backend.get() is self):
-            # The handler itself. Taking its steps for given up would repeat their effects.
-            steps = ()
-        # Otherwise it is a thread of a pool, which may work for any of them.
-        for witness in steps:
+        for witness in self.steps_of_caller(only_known=only_caller):
             witness.has_seen_request = True
         return True
+
+    def steps_of_caller(self, *, only_known: bool = False) -> Collection[RunningStep]:
+        """Return the running steps that the caller may work for; with `only_known`, those that it is known to be in."""
+        step, steps = running_step.get(), self.running_steps
+        if step is not None and step in steps:
+            return (step, *step.outer)
+        if only_known or (step is None and current_backend.get() is self):
+            # The handler itself. Taking its steps for given up would repeat their effects.
+            return ()
+        # It is a thread of a pool, which may work for any of them.
+        return steps
+
+    def request_cancel(self) -> None:
+        """Request cancellation, and have the handler's programs ended."""
+        self.is_cancel_requested = True
+        self.cut_off_programs()
+
+    def cut_off_programs(self) -> None:
+        """Have the programs that still run ended, without waiting."""
+        for program in tuple(self.programs):
+            program.cut_off()
+
+    @property
+    def has_lost_program(self) -> bool:
+        """Whether one of its programs was cut off."""
+        return any(program.is_cut_off for program in tuple(self.programs))
+
+    def check_programs(self) -> None:
+        """Raise for a handler that has returned although one of its programs has not done its work."""
+        for program in tuple(self.programs):
+            program.raise_if_cut_off()
+            # Until the outermost middleware has returned, a running program may be that middleware's.
+            if self.has_returned:
+                program.raise_if_unfinished()
+
+    def has_running_programs(self) -> bool:
+        """Return whether a program of the task runs: one of this handler, or else one of another attempt or process."""
+        if self.programs:
+            return not all(program.is_gone() for program in tuple(self.programs))
+        if not has_lock_file(self.lock_name):
+            return False
+        from durable_queue._util.program_locks import is_locked  # noqa: PLC0415 - most tasks start no program
+
+        return is_locked(self.lock_name)
+
+    def wait_for_programs(self) -> None:
+        """Block until no program of the task runs."""
+        while self.has_running_programs():
+            threading.Event().wait(PROGRAM_POLL_SECONDS)
+
+    @property
+    def lock_name(self) -> str:
+        """The name of the locks of the task's programs, which is the same in each attempt."""
+        return f"{self.task.id} {self.task.created_at.timestamp()}"
 
     def read_request(self) -> bool:
         """Do what `see_request` does, for code that asks its context."""

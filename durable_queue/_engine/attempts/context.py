@@ -11,20 +11,23 @@ from datetime import datetime
 from functools import cached_property
 from hashlib import blake2b
 from types import MappingProxyType
-from typing import Any, ParamSpec, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack
 
 from durable_queue._core.failures import check_decrypted
 from durable_queue._engine.attempts.backend import Backend, Spawned, current_backend
 from durable_queue._engine.attempts.progress import check_fraction, check_message
 from durable_queue._engine.registry.arguments import Arguments, call_with
 from durable_queue._options.enqueue import EnqueueOptions, known_options
-from durable_queue._util.checks import check_name, check_optional_delay
+from durable_queue._util.checks import check_delay, check_name, check_optional_delay
 from durable_queue._util.exports import set_module
 from durable_queue.calls import Call, snapshot
 from durable_queue.clock import Duration
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskNotFoundError
 from durable_queue.serialization import Task
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, effect_key
+
+if TYPE_CHECKING:
+    from durable_queue._engine.attempts.program import Program
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -143,6 +146,32 @@ class TaskContext:
         """Wait until the task is asked to stop; see `cancellation_requested`."""
         await self._backend.wait_cancel_requested()
         self._backend.read_request()
+
+    def popen(self, args: Any, *, grace: Duration = 2, check: bool = True, **options: Any) -> Program:
+        """Start a program that ends with this task, and return it as a `subprocess.Popen`.
+
+        Use the result in ``with``, or in a coroutine in ``async with``. The end of the block waits for the program. The
+        program and its process group are ended if the block raises, if the task is asked to stop, or if your
+        application dies. The next attempt begins only when they are gone.
+
+        The program has no terminal. It has no input either, unless you pass `stdin`.
+
+        Args:
+            args: the program and its arguments, as for `subprocess.Popen`.
+            grace: how long the program has between SIGTERM and SIGKILL. On Windows it is killed at once.
+            check: whether the end of the block raises `subprocess.CalledProcessError` for a status other than 0.
+            options: the other options of `subprocess.Popen`, except `start_new_session` and `process_group`.
+
+        Raises:
+            TaskCancelledError: the task has been asked to stop. If that request ends the program, `wait`, `poll`,
+                `communicate` and the end of the block raise this error. The attempt then cannot succeed.
+            TaskStateError: the attempt has ended.
+            OSError: the program cannot be started.
+        """
+        from durable_queue._engine.attempts.program import Program  # noqa: PLC0415 - most tasks start none
+
+        seconds = check_delay(grace, "grace").total_seconds()
+        return Program(self._backend, args, options, grace=seconds, check=check)
 
     def hand_off(self, reference: str | None = None, *, deadline: datetime | None = None) -> str:
         """Leave the task running after your function returns, until outside work reports the outcome.

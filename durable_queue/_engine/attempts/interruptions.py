@@ -16,12 +16,16 @@ import attrs
 
 from durable_queue._caching.files import paths_in
 from durable_queue._util.subprocesses import ended_subprocesses
+from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import TaskTimeoutError
 from durable_queue.outcomes import Failed, Interrupted, Outcome
 from durable_queue.tasks import StoredTask
 
 _SIGNAL_STATUSES = (-2, -15, 130, 143, 0xC000013A)
 """How a program ends by SIGINT or SIGTERM: as Python reports it, as a shell does, and Ctrl+C on Windows."""
+
+RECENT_SECONDS = 0.5
+"""How soon after a signal a call returns if the signal has ended its subprocess. A later return is in good order."""
 
 
 class Interruptions:
@@ -39,12 +43,19 @@ class Interruptions:
         self.rule_for = rule_for
         self.is_signalled = False
         self.is_ctrl_c = False
+        self._signalled_at = 0.0
         self.ask_main_thread: Callable[[], Awaitable[None]] | None = None
 
     def notice_signal(self, *, is_ctrl_c: bool) -> None:
         """Note that a signal is about to stop the queue."""
         self.is_ctrl_c |= is_ctrl_c
+        self._signalled_at = SystemQueueClock().monotonic()
         self.is_signalled = True
+
+    @property
+    def is_signal_recent(self) -> bool:
+        """Whether the last signal has come only a moment ago, in real time."""
+        return SystemQueueClock().monotonic() - self._signalled_at < RECENT_SECONDS
 
     def forget_signal(self) -> None:
         """Note that the queue is started again."""
@@ -62,10 +73,10 @@ class Interruptions:
     async def may_have_spoiled(
         self, task: StoredTask, value: object, subprocesses: object, *, is_cached: bool
     ) -> bool:
-        """Whether a signal may have ended a subprocess of a call that has returned, and the call is to be repeated.
+        """Whether a signal may have ended a subprocess of a call that has returned, and so spoiled its result.
 
-        A function that does not check how its subprocess has ended returns half a file as if it were whole. An uncached
-        call may also have sent a mail, so it is repeated only after Ctrl+C, and only if it returns a path.
+        A function that does not check how its subprocess has ended returns half a file as if it were whole. The result
+        of an uncached call is in doubt only if it holds a path.
 
         Args:
             task: that of the call.
@@ -79,7 +90,7 @@ class Interruptions:
             return False
         if self.ask_main_thread is not None and not self.is_signalled:
             await self.ask_main_thread()
-        return self.is_signalled if is_cached else self.is_ctrl_c
+        return self.is_signalled
 
     def judge(self, task: StoredTask, outcome: Outcome, error: BaseException) -> Outcome:
         """Return the outcome of a handler's error, marked as an interruption if a signal may be behind it."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import os
 from collections.abc import Callable, Collection, Coroutine, Mapping
 from concurrent.futures import CancelledError
 from datetime import UTC, datetime, timedelta
@@ -167,9 +168,13 @@ class LocalBackend(Backend):
         return asyncio.Event()
 
     def request_cancel(self) -> None:
-        """Request cancellation."""
-        self.is_cancel_requested = True
+        super().request_cancel()
         self._cancel_requested.set()
+
+    @property
+    def lock_name(self) -> str:
+        # Tests that run side by side have the same ids and times.
+        return super().lock_name + (f" {os.getpid()}" if self.services.clock.is_simulated else "")
 
     def raise_if_exit_fails(self, error: SystemExit) -> None:
         # A child that the handler has forked must exit.

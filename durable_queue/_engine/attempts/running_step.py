@@ -3,11 +3,36 @@
 from __future__ import annotations
 
 from contextvars import ContextVar
+from typing import Protocol
 
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import EffectDoneError, TaskStateError
 from durable_queue.storage import StoredStep
 from durable_queue.tasks import StoredTask
+
+
+class StartedProgram(Protocol):
+    """What an attempt and its steps need of a program from `TaskContext.popen`; see `program.py`.
+
+    Attributes:
+        is_cut_off: whether `cut_off` has found it running.
+        is_entered: whether it is used in a ``with`` block.
+    """
+
+    is_cut_off: bool
+    is_entered: bool
+
+    def is_gone(self) -> bool:
+        """Return whether the program and its descendants have ended."""
+
+    def cut_off(self) -> None:
+        """Have them ended if they still run, without waiting. Any thread may call this."""
+
+    def raise_if_cut_off(self) -> None:
+        """Raise TaskCancelledError if the program was cut off."""
+
+    def raise_if_unfinished(self) -> None:
+        """Raise if no ``with`` block has waited for the program, and it still runs or has failed."""
 
 
 class RunningStep:
@@ -19,12 +44,14 @@ class RunningStep:
         outer: the steps that it is called in.
         is_marked: whether its result may have been stored with an effect.
         has_seen_request: whether its function has seen that the task is asked to stop.
+        programs: see `Backend`; those that may have been started for this step.
     """
 
     has_seen_request = False
 
     def __init__(self, task: StoredTask, name: str) -> None:
         self.task, self.name, self.is_marked = task, name, False
+        self.programs: list[StartedProgram] = []
         caller = running_step.get()
         self.outer: tuple[RunningStep, ...] = () if caller is None else (caller, *caller.outer)
 

@@ -148,6 +148,11 @@ class Steps:
         if running.is_marked and (marked := await self._store.read(self._task, running.name)):
             self.unfinished.discard(running.name)
             return marked
+        for program in running.programs.copy():
+            program.raise_if_cut_off()
+            # A block that is still open may be that of another step, in a thread of a pool.
+            if not program.is_entered:
+                program.raise_if_unfinished()
         if value is None and running.has_seen_request:
             # As for a plain handler (S5.10): it has given up, and must not count as done.
             raise TaskCancelledError(

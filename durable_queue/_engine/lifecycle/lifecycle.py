@@ -9,7 +9,8 @@ grace ends first, it goes on in three steps:
 1. It cancels the handlers. A coroutine gets a CancelledError, and a thread gets only a request to stop. A handler that
    ends because of this is *requeued*: its task is pending again, and the attempt does not count.
    `attempts/attempt.py` has the exception for a function that must not be repeated.
-2. It waits a second for those outcomes to be written. A handler that was already cleaning up gets up to two.
+2. It waits until the programs of `context.popen` are gone, and then a second for those outcomes to be written. A
+   handler that was already cleaning up gets up to two.
 3. It *abandons* the handlers that still run, and drops whatever they return later. Their tasks stay running in the
    storage, with a note that tells the next recovery that the task did not crash the program.
 
@@ -36,6 +37,7 @@ from functools import partial
 
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
+from durable_queue._engine.attempts.backend import PROGRAM_POLL_SECONDS
 from durable_queue._engine.lifecycle.binding import Binding
 from durable_queue._engine.lifecycle.exits import note_left_running
 from durable_queue._engine.lifecycle.listener import ConsumerListener
@@ -53,6 +55,7 @@ from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.run_status import Move, Phase
 from durable_queue._util.storage_faults import name_with_cause
+from durable_queue._util.subprocesses import has_running_subprocess
 from durable_queue.clock import TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RunState
@@ -443,6 +446,9 @@ class Lifecycle:
         slots = self._slots
         self._status.move(Move.INTERRUPT)
         slots.interrupt_all()
+        # In real time, as the programs' grace is. Their watchdogs limit this wait.
+        while any(attempt.has_running_programs() for attempt in slots.running):  # noqa: ASYNC110 - no event tells of it
+            await asyncio.sleep(PROGRAM_POLL_SECONDS)
         await self._notifier.holds_within(self._is_all_written, CLEANUP_GRACE)
         if any(attempt.is_cancel_deferred for attempt in slots.attempts.values()):
             # These handlers were cleaning up after an earlier cancellation, so ours has reached them only now. Those
@@ -454,6 +460,14 @@ class Lifecycle:
 
     async def _abandon_handlers(self, stop: _Stop) -> None:
         self._abandoned = _still_running(self._abandoned) + self._slots.running
+        if has_running_subprocess(self._parts.services.threads.busy_ids):
+            logger.warning(
+                "the queue has stopped, but the functions of these tasks still run: %s. A subprocess of one of them "
+                "will outlive this program, and may run beside the next attempt; start it with "
+                "TaskContext.current().popen, which ends it with its task",
+                ", ".join(map(repr, sorted(self.left_in_threads))),
+                extra={"task_id": None, "task_type": None},
+            )
         self._status.move(Move.HALT)
         stop.dropped += self._drop_unwritten_work()
         # The worker has halted, but the writer still takes calls, and this is one.

@@ -147,6 +147,8 @@ class _Backend(RemoteBackend):
 
     def run_on_worker(self, call: ClusterCall) -> Any:
         """Return what `run_handler` does, or the error of the time-out, which also holds while no queue runs."""
+        # Dask repeats the call of a worker that has died, while the programs of that worker may be in their grace.
+        self.wait_for_programs()
         worker, clock = get_worker(), SystemQueueClock()
         key, began = worker.get_current_task(), clock.monotonic()
 
@@ -163,6 +165,8 @@ class _Backend(RemoteBackend):
                 is_dropped, news = state is None or state.state == "cancelled", (is_late(), self.latest)
                 self.exceeded = self._timeout if news[0] else None
                 self.is_cancel_requested = is_dropped or news[0]
+                if self.is_cancel_requested:
+                    self.cut_off_programs()
                 # Repeated now and then, for a queue that has started since.
                 if any(news) and not is_dropped and (news != sent or turn % 10 == 0):
                     worker.log_event(self._topic, (self.task.hand_off_reference, *news))

@@ -58,7 +58,7 @@ class _Backend(RemoteBackend):
             while not ended.wait(POLL_SECONDS):
                 self._flush()
                 if self._channel.poll() and self._channel.recv_bytes() == CANCEL:
-                    self.is_cancel_requested = True
+                    self.request_cancel()
             self._flush()
 
 

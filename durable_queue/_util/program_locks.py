@@ -1,0 +1,75 @@
+"""Lock files that tell any process of this user whether a task still has a running program. Windows has none.
+
+Each program has a file of its own, whose name begins with a digest of its task. The file counts while it exists and is
+locked. It is deleted when the program is gone, because a daemon that the program has started may never close it.
+A file that is left without a lock, as after a power cut, is deleted by the next call of either function here.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from durable_queue._util.subprocesses import lock_prefix
+
+
+def is_locked(name: str) -> bool:
+    """Return whether a lock with this name is held."""
+    with suppress(OSError):
+        prefix = _private_prefix(name)
+        return any(path.name.startswith(prefix.name) for path in _sweep(prefix.parent))
+    return False
+
+
+def new_lock(name: str) -> tuple[Path, int]:
+    """Return a new file and a descriptor that holds its lock. Processes that inherit the descriptor hold it too."""
+    prefix = _private_prefix(name)
+    _sweep(prefix.parent)
+    while True:
+        path = Path(f"{prefix}-{os.urandom(8).hex()}")
+        descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
+        try:
+            # A sweep in another thread or process may have found the file before it was locked.
+            if _take_lock(descriptor, is_shared=False) and path.exists():
+                return path, os.dup(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def _private_prefix(name: str) -> Path:
+    """Return what `lock_prefix` does, once its folder exists and is this user's alone."""
+    prefix = lock_prefix(name)
+    folder = prefix.parent
+    with suppress(FileExistsError):
+        folder.mkdir(0o700)
+    found = folder.lstat()
+    # Another user could otherwise block every task.
+    if sys.platform != "win32" and (found.st_uid != os.geteuid() or found.st_mode & 0o077):
+        raise PermissionError(f"{folder} is not private to this user")
+    return prefix
+
+
+def _sweep(folder: Path) -> list[Path]:
+    """Delete the files that are not locked, and return the others."""
+    locked = []
+    for path in folder.iterdir():
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            if _take_lock(file.fileno(), is_shared=True):
+                path.unlink()
+            else:
+                locked.append(path)
+    return locked
+
+
+def _take_lock(descriptor: int, *, is_shared: bool) -> bool:
+    if sys.platform != "win32":
+        import fcntl  # noqa: PLC0415 - Windows lacks it
+
+        # Not `lockf`, whose locks no child inherits.
+        try:
+            fcntl.flock(descriptor, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return False
+    return True

@@ -1,0 +1,284 @@
+"""`context.popen` in the queue's own process. tests/runners/every_place has what also holds elsewhere."""
+
+import asyncio
+import gc
+import os
+import sys
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from subprocess import PIPE, TimeoutExpired
+
+import pytest
+
+from durable_queue import (
+    BlockingQueue,
+    MemoryQueueStorage,
+    QueueStateError,
+    TaskCancelledError,
+    TaskContext,
+    TaskStateError,
+    task,
+)
+from durable_queue.testing import crash, make_context, simulate
+from tests.engine.common import assert_task
+from tests.helpers.platforms import needs_posix, needs_signals
+from tests.helpers.tool_folder import ToolFolder, watch_locks
+from tests.helpers.waiting import until
+from tests.runners.every_place.programs import command, convert, forget, popen
+
+pytestmark = pytest.mark.medium
+
+
+@pytest.fixture
+def tool(tmp_path):
+    return ToolFolder(tmp_path)
+
+
+@pytest.fixture
+def queue():
+    with BlockingQueue(MemoryQueueStorage(), stop_grace=0) as queue:
+        yield queue
+
+
+@pytest.fixture
+def context():
+    with make_context() as context:
+        yield context
+
+
+def start(queue, function, **options):
+    function = task(function, type="work")
+    queue.register(function, **options)
+    return queue.enqueue(function.bind())
+
+
+def python(source):
+    return [sys.executable, "-S", "-c", source]
+
+
+def test_the_options_are_those_of_popen_and_the_input_is_empty_by_default(context, tmp_path):
+    """S34.1."""
+    echo = python("import os, sys; print(os.environ['WORD'], os.listdir(), repr(sys.stdin.read()))")
+    (tmp_path / "file").touch()
+    options = {"stdout": PIPE, "text": True, "cwd": tmp_path, "env": os.environ | {"WORD": "hi"}}
+
+    with context.popen(echo, **options) as first, context.popen(echo, stdin=PIPE, **options) as second:
+        assert first.communicate()[0] == "hi ['file'] ''\n"
+        assert second.communicate("text")[0] == "hi ['file'] 'text'\n"
+    with context.popen("exit 4", shell=True, check=False, close_fds=False) as child:
+        assert child.wait() == 4
+
+
+@needs_posix
+def test_the_program_inherits_the_descriptors_that_it_is_given(context):
+    reading, writing = os.pipe()
+    with context.popen(python(f"import os; os.write({writing}, b'hi')"), pass_fds=[writing]):
+        os.close(writing)
+    with open(reading, "rb") as pipe:  # noqa: PTH123
+        assert pipe.read() == b"hi"
+
+
+@pytest.mark.parametrize(
+    ("options", "kind", "text"),
+    [
+        ({"start_new_session": True}, TypeError, "leave start_new_session out"),
+        ({"process_group": 0}, TypeError, "leave process_group out"),
+        ({"grace": -1}, ValueError, "grace must be between"),
+        ({"grace": None}, TypeError, "grace"),
+        ({"capture_output": True}, TypeError, "capture_output"),
+    ],
+)
+def test_a_wrong_option_is_named(context, tool, options, kind, text):
+    with pytest.raises(kind, match=text):
+        context.popen(command(tool.path), **options)
+
+
+@pytest.mark.parametrize("method", ["wait", "poll", "communicate"])
+def test_each_wait_raises_after_a_cancel_and_kill_does_not(context, tool, method):
+    """S34.2."""
+    child = popen(tool.path)
+    child.stdout.readline()
+    context.request_cancellation()
+
+    for wait in getattr(child, method), child.wait:
+        with pytest.raises(TaskCancelledError):
+            until(wait, lambda answer: answer is not None)
+    child.kill()
+    with pytest.raises(TaskCancelledError), child:
+        pass
+    with pytest.raises(TaskCancelledError, match="was not started"):
+        popen(tool.path)
+
+
+def test_a_cancel_after_the_end_of_the_program_changes_nothing(context, tool):
+    """S34.2."""
+    tool.go()
+    with popen(tool.path) as child:
+        child.communicate()
+        context.request_cancellation()
+        assert child.wait() == 0
+
+
+def test_a_block_that_raises_ends_the_program_and_the_function_may_go_on(queue, tool):
+    """S34.1."""
+
+    def work() -> int:
+        with suppress(TimeoutExpired), popen(tool.path, "parent") as child:
+            child.stdout.readline()
+            child.wait(0.01)
+        return len(tool.running())
+
+    assert_task(queue.wait(start(queue, work)), "completed", result=0)
+
+
+async def test_a_coroutine_that_is_cancelled_at_the_end_of_the_block_ends_the_program(tool):
+    """S34.1."""
+
+    async def work():
+        async with popen(tool.path) as child:
+            await asyncio.to_thread(child.stdout.readline)
+            asyncio.current_task().cancel()
+
+    with make_context(), pytest.raises(asyncio.CancelledError):
+        await asyncio.create_task(work())
+    assert tool.running() == []
+
+
+async def test_a_plain_with_is_refused_in_a_coroutine(tool):
+    """S34.1."""
+    with make_context():
+        child = popen(tool.path)
+        with pytest.raises(QueueStateError, match="write `async with"), child:
+            pass
+    assert child.returncode is not None
+
+
+def test_a_failed_program_without_a_block_fails_the_task(queue):
+    """S34.1."""
+
+    def work() -> None:
+        TaskContext.current().popen(python("raise SystemExit(3)")).wait()
+
+    assert_task(queue.wait(start(queue, work)), "failed", error_type="CalledProcessError")
+
+
+def test_the_end_of_make_context_ends_a_forgotten_program(tool):
+    """S34.5."""
+    with pytest.raises(TaskStateError, match="has returned while its program"), make_context():
+        forget(tool.path)
+    assert tool.running() == []
+
+
+def test_no_program_starts_after_the_attempt(queue, tool):
+    contexts = []
+    queue.wait(start(queue, lambda: contexts.append(TaskContext.current())))
+
+    with pytest.raises(TaskStateError, match="cannot start a program"):
+        contexts[0].popen(command(tool.path))
+
+
+def test_a_middleware_may_have_a_program_around_the_handler(tool):
+    @contextmanager
+    def tunnel(_):
+        with popen(tool.path) as child:
+            yield
+            tool.go()
+            child.communicate()
+
+    with BlockingQueue(MemoryQueueStorage(), middleware=[tunnel]) as queue:
+        assert_task(queue.wait(start(queue, lambda: 1)), "completed")
+
+
+@pytest.mark.parametrize("is_in_pool", [False, True])
+def test_a_step_whose_program_was_cut_off_is_not_stored(queue, tool, is_in_pool):
+    """S34.2: although its function catches the error and returns a value. The step before it stays."""
+
+    def second(context):
+        def run():
+            with suppress(TaskCancelledError), context.popen(command(tool.path), stdout=PIPE) as child:
+                child.communicate()
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(run).result() if is_in_pool else run()
+        return "half"
+
+    def work() -> None:
+        context = TaskContext.current()
+        context.call(context.step("first", lambda: context.popen(python("")).wait()))
+        context.call(context.step("second", second, context))
+
+    task_id = start(queue, work)
+    tool.wait_for("began")
+    queue.cancel(task_id)
+
+    assert_task(queue.wait(task_id), "cancelled")
+    assert queue.explain(task_id).steps == ("first",)
+
+
+def test_a_step_that_returns_while_its_program_runs_is_not_stored(queue, tool):
+    """S34.1."""
+
+    def work() -> None:
+        context = TaskContext.current()
+        context.call(context.step("start", lambda: popen(tool.path, stdout=None).pid))
+
+    task_id = start(queue, work)
+
+    assert_task(queue.wait(task_id), "failed", error_type="TaskStateError")
+    assert queue.explain(task_id).steps == ()
+
+
+def test_a_stop_fails_a_task_that_must_not_run_twice_even_if_it_reads_the_request(queue, tool):
+    """S34.2: the function has not chosen where its program was ended."""
+
+    def work() -> None:
+        with popen(tool.path) as child:
+            child.stdout.read()
+            TaskContext.current().raise_if_cancelled()
+
+    task_id = start(queue, work, rerun_interrupted=False)
+    tool.wait_for("began")
+    queue.stop(grace=0)
+
+    assert_task(queue.get_task(task_id), "failed", error_type="TaskInterruptedError")
+
+
+@needs_signals
+def test_a_simulated_crash_ends_the_program_and_the_next_queue_waits_for_it(tool, monkeypatch):
+    """S34.3."""
+    file = tool.path / "queue.db"
+    with BlockingQueue(file, tasks=[convert]) as queue:
+        task_id = queue.enqueue(convert.bind(tool.path, "slow"))
+        tool.wait_for("began")
+        crash(queue)
+    tool.wait_for("asked")
+
+    has_looked = watch_locks(monkeypatch)
+    with BlockingQueue(file, tasks=[convert]) as queue:
+        until(has_looked)
+        tool.release()
+        tool.wait_for("began", times=2)
+        tool.go()
+        assert queue.result(task_id) == 0
+    assert tool.journal() == ["began", "asked", "ended", "began"]
+
+
+def test_in_a_simulation_a_program_runs_in_real_time_and_trips_no_timeout(tool):
+    """S34.5."""
+    with simulate() as clock, BlockingQueue(MemoryQueueStorage()) as queue:
+        queue.register(convert, timeout=60)
+        tool.go()
+
+        assert queue.result(queue.enqueue(convert.bind(tool.path), delay=3600)) == 0
+        assert clock.monotonic() == 3600
+
+
+def test_an_attempt_keeps_no_program_whose_block_was_left(context):
+    """An attempt may start thousands, and each has the output of `communicate`."""
+    with context.popen(python("")) as child:
+        reference = weakref.ref(child)
+    del child
+    gc.collect()
+
+    assert reference() is None

@@ -1,0 +1,103 @@
+"""The two warnings for functions that use `subprocess` directly. Neither changes a result."""
+
+import math
+import subprocess
+import threading
+from contextlib import ExitStack
+from pathlib import Path
+
+import psutil
+import pytest
+
+from durable_queue import BlockingQueue, MemoryQueueStorage, TaskContext, task
+from durable_queue._engine.attempts import interruptions
+from durable_queue._engine.lifecycle import lifecycle
+from durable_queue.queue import engine_of
+from tests.engine.common import NOW, assert_task
+from tests.helpers.platforms import needs_linux, needs_posix
+from tests.helpers.waiting import until
+
+pytestmark = pytest.mark.medium
+
+
+@needs_linux
+@pytest.mark.parametrize("subprocess_of_function", ["runs", "has ended", "none"])
+def test_a_stop_warns_only_if_an_abandoned_function_has_a_running_subprocess(
+    caplog, monkeypatch, subprocess_of_function
+):
+    """S34.6: the application's own subprocess does not count."""
+    monkeypatch.setattr(lifecycle, "CLEANUP_GRACE", NOW)
+    began, released = threading.Event(), threading.Event()
+
+    @task
+    def convert() -> None:
+        with ExitStack() as stack:
+            if subprocess_of_function != "none":
+                child = stack.enter_context(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
+            if subprocess_of_function == "has ended":
+                child.stdin.close()
+                until(lambda: psutil.Process(child.pid).status() == psutil.STATUS_ZOMBIE)
+            began.set()
+            released.wait()
+
+    with (
+        subprocess.Popen(["cat"], stdin=subprocess.PIPE),
+        BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue,
+    ):
+        task_id = queue.enqueue(convert.bind())
+        began.wait()
+        queue.stop(grace=0)
+        released.set()
+        assert_task(queue.get_task(task_id), "running")
+
+    warnings = [(task_id in text, "popen" in text) for text in caplog.messages]
+    assert warnings == [(True, True)] * (subprocess_of_function == "runs")
+
+
+@needs_posix
+@pytest.mark.parametrize(
+    ("case", "warns"),
+    [
+        ("half a file", True),
+        ("no signal", False),
+        ("long after", False),
+        ("no path", False),
+        ("popen", False),
+    ],
+)
+def test_a_path_that_is_returned_just_after_sigterm_gets_a_warning(caplog, monkeypatch, case, warns):
+    """S34.6."""
+    monkeypatch.setattr(interruptions, "RECENT_SECONDS", 0 if case == "long after" else math.inf)
+
+    @task
+    def convert() -> Path | None:
+        if case != "no signal":
+            engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=False)
+        with (TaskContext.current().popen if case == "popen" else subprocess.Popen)(["true"]):
+            pass
+        return None if case == "no path" else Path("film")
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
+        assert_task(queue.wait(queue.enqueue(convert.bind())), "completed", attempts=1, attempts_reset=False)
+
+    assert ["just after SIGTERM" in text for text in caplog.messages] == [True] * warns
+
+
+@needs_posix
+def test_a_program_from_popen_does_not_hide_another_subprocess():
+    """S34.6: after Ctrl+C the call is still repeated."""
+    calls = []
+
+    @task
+    def convert() -> Path:
+        if not calls:
+            engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=True)
+            subprocess.run(["false"], check=False)
+        calls.append(1)
+        with TaskContext.current().popen(["true"]):
+            return Path("film")
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
+        queue.wait(queue.enqueue(convert.bind()))
+
+    assert len(calls) == 2

@@ -1,0 +1,49 @@
+"""Steers and watches the runs of `tests/runners/every_place/tool.py` in one folder."""
+
+from contextlib import suppress
+
+import psutil
+
+from durable_queue._util import program_locks
+from tests.helpers.waiting import until
+
+
+class ToolFolder:
+    def __init__(self, path):
+        self.path = path
+        path.mkdir(exist_ok=True)
+        (path / "journal").touch()
+
+    def _lines(self):
+        return [line.split() for line in (self.path / "journal").read_text().split("\n")[:-1]]
+
+    def journal(self):
+        return [word for word, _ in self._lines()]
+
+    def wait_for(self, word, times=1):
+        until(self.journal, lambda words: words.count(word) >= times)
+
+    def running(self):
+        """Return the ids of the processes that have begun and have not ended."""
+        found = []
+        for word, pid in self._lines():
+            with suppress(psutil.NoSuchProcess):
+                if word == "began" and psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE:
+                    found.append(int(pid))
+        return found
+
+    def go(self, status=0):
+        (self.path / "next").write_text(str(status))
+        (self.path / "next").replace(self.path / "go")
+
+    def release(self):
+        (self.path / "release").touch()
+
+
+def watch_locks(monkeypatch):
+    """Return a function that says whether this process has found the lock of a program held, and has looked again."""
+    answers, is_locked = [], program_locks.is_locked
+    monkeypatch.setattr(
+        program_locks, "is_locked", lambda name: answers.append(is_locked(name)) or answers[-1]
+    )
+    return lambda: answers.count(True) > 1
