@@ -2,16 +2,21 @@
 
 import subprocess
 import sys
+from contextlib import suppress
 
+import psutil
 import pytest
 
 from tests.docs.pages import ROOT
+from tests.helpers.waiting import until
+from tests.stress.torture.pool import is_alive
 
 PROGRAM = """
-import asyncio
+import asyncio, os, sys
 from dataclasses import dataclass
+from subprocess import PIPE
 
-from durable_queue import BlockingQueue, run, task
+from durable_queue import BlockingQueue, TaskContext, run, task
 from durable_queue.web import dashboard
 from durable_queue_sqlite import SqliteQueueStorage
 
@@ -30,6 +35,15 @@ def square(number: int) -> int:
 @task
 def squares(count: int) -> list[int]:
     return [square.bind(number).output for number in range(count)]
+
+@task
+def die() -> None:
+    with TaskContext.current().popen(["sh", "-c", "echo $$; exec sleep 300"], stdout=PIPE) as child:
+        print(int(child.stdout.readline()), flush=True)
+        os.kill(os.getpid(), 9)
+
+if sys.argv[1:] == ["die"]:
+    run(die.bind(), "die.db", progress=False)
 
 async def status_of(page, path):
     sent = asyncio.Queue()
@@ -56,7 +70,7 @@ UNUSED = ("distributed", "dask", "trio", "pytest", "_pytest", "setuptools")
 @pytest.mark.timeout(600)
 @pytest.mark.long
 def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_path, monkeypatch):
-    """One test, because the build takes most of the time. The bar of `run` needs tqdm, which is loaded late."""
+    """S34.3. One test, because the build takes most of the time. tqdm and `popen` are loaded late."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYINSTALLER_CONFIG_DIR", str(tmp_path))
     (tmp_path / "app.py").write_text(PROGRAM)
@@ -70,5 +84,9 @@ def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_p
     assert 'use "thread" in a frozen program' in refusal
     assert answers == ["3", "True cancelled", "200 200", "[0, 1, 4, 9]"]
     assert "5/5" in done.stderr
+    killed = subprocess.run([tmp_path / "dist" / "app" / "app", "die"], stdout=subprocess.PIPE, check=False)
+    with suppress(psutil.NoSuchProcess):
+        program = psutil.Process(int(killed.stdout))
+        until(lambda: not is_alive(program))
     bundled = {path.name for path in (tmp_path / "dist" / "app" / "_internal").iterdir()}
     assert bundled & {"IPython", "pandas", "PySide6"} == set()

@@ -183,6 +183,11 @@ def pools_of_processes(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.stress.torture.pool", "--seed", str(stage.seed))
 
 
+def programs_of_tasks(stage: Stage) -> bool:
+    """Cancel, time out and quit tasks that run ffmpeg, and kill their queue 50 times."""
+    return stage.command(sys.executable, "-m", "tests.stress.torture.programs", "--seed", str(stage.seed))
+
+
 def trees(stage: Stage) -> bool:
     """Kill a tree of tasks at each write, in coroutines, threads, processes and on Dask."""
     return stage.command(sys.executable, "-m", "tests.stress.torture.tree_sweep")
@@ -225,6 +230,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "multi-process": multi_process_load,
     "postgres": five_on_postgres,
     "pool": pools_of_processes,
+    "programs": programs_of_tasks,
     "rotation": rotation_of_keys,
     "worker": exits_of_workers,
     "simulate": simulations,
