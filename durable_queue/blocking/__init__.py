@@ -1,7 +1,7 @@
 """`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop.
 
-`_loop_thread` runs the queue's event loop in a thread, and passes the calls to that loop. `_launcher` starts a
-background worker.
+`_loop_thread` runs the queue's event loop in a thread, and passes the calls to that loop. `_launcher` starts and
+stops a background worker, and `_background` is that worker's own part.
 """
 
 # ruff: noqa: PLC0415 - only a program with a background worker loads the code for one
@@ -15,7 +15,7 @@ import os
 import weakref
 from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial, wraps
 from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
@@ -274,33 +274,45 @@ class BlockingQueue:
         thread.end()
         unclosed.pop(thread, None)
 
-    def work_until_done(self) -> None:
+    def work_until_done(self, *, schedules: bool | None = None) -> None:
         """Start the queue, run tasks until none is left, and stop the queue. See `ensure_worker`.
 
         This waits for every task that is running, pending or retrying, also for its delay, gate or rate limit. It does
-        not wait for held or parked tasks, for the tasks behind those, or for the future run of a schedule. A task that
-        fails raises no error here, and ``sys.exit()`` in a task only fails its attempt.
+        not wait for held or parked tasks, or for the tasks behind those. A task that fails raises no error here, and
+        ``sys.exit()`` in a task only fails its attempt.
 
         If another queue runs the tasks, this returns at once. It also returns after `stop`, and after a signal inside
         `stop_on_signals`. It waits while another program has locked the storage.
+
+        In a worker that `ensure_worker` has started, this also returns after `stop_worker`, and when a new worker has
+        taken over because the tool was edited or upgraded. Tasks may then be left.
+
+        Args:
+            schedules: whether to stay for the future runs of schedules too. By default they are left, and a worker that
+                `ensure_worker` has started warns of that. False leaves them without a warning.
 
         Raises:
             QueueStateError: the call comes from a task of this queue.
             StorageError: the storage cannot be read, or was deleted.
         """
         from durable_queue._engine.lifecycle.until_done import UntilDone
+        from durable_queue.blocking._background import background_worker
         from durable_queue.blocking._launcher import as_worker, file_of
 
         engine, database = engine_of(self.asynchronous), file_of(self._storage)
+        duty = None if database is None else background_worker(database)
 
         async def work() -> None:
             engine.binding.bind()
-            with as_worker(database) as report:
-                await UntilDone(engine, engine.writer, engine.worker, engine.lifecycle, engine.waits).run(
-                    report
-                )
+            parts = engine, engine.writer, engine.worker, engine.lifecycle, engine.waits
+            with as_worker(database) as report, nullcontext() if duty is None else duty.on_duty():
+                await UntilDone(*parts, schedules=schedules, duty=duty).run(report)
 
         with without_our_frames:
+            if not isinstance(schedules, bool | None):
+                raise TypeError(
+                    f"schedules must be True or False, not {schedules!r}; True stays for all of them"
+                )
             engine.check_can_wait("work_until_done")
             self._variables.copy().run(self._open().call, work)
 
@@ -310,6 +322,9 @@ class BlockingQueue:
         Call this after ``enqueue``, `retry` or `release`. The tasks then run, even if the last worker was just ending.
         The process goes on after this program has exited and its terminal is closed. Its output goes to a file with the
         name of the database and ``.log``. This method waits until the worker has begun, for at most ten seconds.
+
+        The worker begins no task after the tool has been edited or upgraded. It starts the command again instead. If a
+        running worker belongs to another installation of the tool, this method logs a warning.
 
         Args:
             command: the program and its arguments, such as ``[sys.executable, __file__, "work"]``. No shell is used.
@@ -334,11 +349,40 @@ class BlockingQueue:
                     "make it with start=False to leave them to a worker"
                 )
             try:
-                Launch(database, [os.fspath(word) for word in command], self.consumer).run()
+                Launch(database, [os.fsdecode(word) for word in command], self.consumer).run()
             except OSError as error:
                 raise DurableQueueError(
                     f"the worker cannot be started: {error}; the tasks stay stored"
                 ) from None
+
+    def stop_worker(self, *, grace: Duration | None = None) -> bool:
+        """Stop the worker that `ensure_worker` has started, and wait until it has stopped.
+
+        The unfinished tasks stay stored for the next `ensure_worker`. A program that one of the worker's tasks has
+        started does not wait, because the worker may be waiting for that task.
+
+        Args:
+            grace: how long to wait before running tasks are interrupted, as in `stop`. By default there is no limit.
+
+        Returns:
+            Whether a worker was running.
+
+        Raises:
+            QueueInUseError: another kind of program runs the tasks, such as a worker that was started by hand.
+            QueueStateError: the call comes from a task of this queue.
+            TypeError: the storage is not a SQLite file.
+        """
+        from durable_queue.blocking._launcher import dismiss, file_of
+
+        with without_our_frames:
+            limit = check_optional_delay(grace, "grace")
+            if (database := file_of(self._storage)) is None:
+                raise TypeError('stop_worker needs a SQLite file; give the queue a path such as "tasks.db"')
+            engine_of(self.asynchronous).check_can_wait("stop_worker")
+            try:
+                return dismiss(database, self.consumer, limit)
+            except OSError as error:
+                raise DurableQueueError(f"the worker cannot be asked to stop: {error}") from None
 
     def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the queue's event loop, and return its result.

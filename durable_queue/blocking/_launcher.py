@@ -1,11 +1,6 @@
-"""`ensure_worker`: starts one detached worker for a SQLite file, and waits until that worker has begun (S13.20).
+"""The caller's side of a background worker: `ensure_worker` starts one (S13.20), and `stop_worker` ends it (S13.22).
 
-Callers take turns under the lock ``FILE.worker.lock``, so that they start one process between them.
-
-The consumer lock does not show every worker. One with little to do can come and go between two looks, and another may
-be waiting for a stopping predecessor. So a worker also *reports* that it is about to look at the tasks, by increasing
-the number in ``FILE.worker``. A caller has stored its tasks before it reads that number. If the number then grows, a
-worker will find those tasks.
+`_worker_state` explains the turn, the reports and the stop requests, by which callers and workers agree.
 """
 
 from __future__ import annotations
@@ -13,22 +8,28 @@ from __future__ import annotations
 import logging
 import os
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
+from contextlib import ExitStack, contextmanager
+from datetime import timedelta
 from pathlib import Path
-from typing import Any
+
+import attrs
 
 from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, is_leaving, runs_tasks
-from durable_queue.blocking._worker_log import WorkerLog, open_beside
+from durable_queue.blocking._worker_command import (
+    WorkerCommand,
+    current_folder,
+    environment_of,
+    with_safe_path,
+)
+from durable_queue.blocking._worker_log import WorkerLog
+from durable_queue.blocking._worker_state import WorkerState
 from durable_queue.clock import SystemQueueClock
-from durable_queue.errors import DurableQueueError
+from durable_queue.errors import DurableQueueError, QueueInUseError
 from durable_queue.health import Consumer
 from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
-from durable_queue_sqlite._file.lock_file import LockFile
 
 logger = logging.getLogger("durable_queue")
 
@@ -36,6 +37,9 @@ PATIENCE, _POLL_SECONDS = 10.0, 0.02
 """For how many seconds a caller waits for the worker, and how many seconds apart it looks."""
 
 _SUCCESSOR_SECONDS = 3 * LOCK_POLL_SECONDS
+
+_LOOKS = 10
+"""How often in a row the holder of the consumer lock must look like another kind of consumer."""
 
 _STARTED_FOR = "DURABLE_QUEUE_WORKER_OF"
 """The environment variable with the files for which this process and its ancestors were started, one on each line."""
@@ -56,17 +60,10 @@ def file_of(storage: QueueStorage) -> Path | None:
 @contextmanager
 def as_worker(database: Path | None) -> Iterator[Callable[[], None]]:
     """Do the worker's part during a block, and yield the function with which it reports."""
-
-    def report() -> None:
-        # The file is missing if the program never calls `ensure_worker`.
-        if database is not None and Path(f"{database}.worker").exists():
-            with suppress(OSError):
-                _write_reports(database, _read_reports(database) + 1)
-
     with ExitStack() as stack:
         if database is not None and str(database) in _started_for():
             stack.enter_context(WorkerLog(database).kept_short())
-        yield report
+        yield (lambda: None) if database is None else WorkerState(database).report
 
 
 class Launch:
@@ -81,25 +78,33 @@ class Launch:
     def __init__(
         self, database: Path, command: Sequence[str], find_holder: Callable[[], Consumer | None]
     ) -> None:
-        self._database, self._command, self._find_holder = database, command, find_holder
-        self._log = WorkerLog(database)
+        self._database, self._find_holder = database, find_holder
+        self._state, self._log = WorkerState(database), WorkerLog(database)
+        self._command = WorkerCommand(
+            words=command, database=str(database), folder=current_folder(), last_stop=self._state.last_stop()
+        )
         self._clock = SystemQueueClock()
         self._deadline = self._clock.monotonic() + PATIENCE
         self._reports = 0
 
     def run(self) -> None:
         """Return once a worker will find the stored tasks, or the time is over."""
-        if runs_tasks(holder := self._find_holder()):
+        holder = self._state.as_seen(self._find_holder())
+        facts = self._state.facts_of(holder)
+        if facts and not self._state.is_dismissed(holder):
+            self._warn_if_elsewhere(Path(facts.program))
+        # A task may call the tool. Its worker then sees to a successor itself, unless it is meant to stop.
+        if runs_tasks(holder) or (facts and str(self._database) in _started_for()):
             return
         if str(self._database) in _started_for() or len(_started_for()) >= _MAX_ANCESTORS:
             raise DurableQueueError(
                 "this process was started by ensure_worker, and would start itself again and again; "
                 "the worker's command must call work_until_done, and must not call ensure_worker"
             )
-        self._reports = _read_reports(self._database)
+        self._reports = self._state.reports()
         if is_leaving(holder):
             self._let_successor_report()
-        turn = LockFile(f"{self._database}.worker.lock", str(self._database))
+        turn = self._state.turn()
         while not turn.try_acquire():
             if self._has_report() or not self._pause():
                 return
@@ -109,6 +114,16 @@ class Launch:
         finally:
             turn.release()
 
+    def _warn_if_elsewhere(self, program: Path) -> None:
+        if (theirs := environment_of(program)) != (ours := environment_of(self._command.program)):
+            logger.warning(
+                "the running worker belongs to another installation, %s, so it runs the tasks with that code and not "
+                "with that of %s; call stop_worker and then ensure_worker to replace it",
+                theirs,
+                ours,
+                extra={"task_id": None, "task_type": None},
+            )
+
     def _let_successor_report(self) -> None:
         """Wait for the next report of a worker that may already stand behind the stopping one."""
         end = self._clock.monotonic() + _SUCCESSOR_SECONDS
@@ -116,10 +131,10 @@ class Launch:
             threading.Event().wait(_POLL_SECONDS)
 
     def _has_worker(self) -> bool:
-        return runs_tasks(self._find_holder()) or self._has_report()
+        return runs_tasks(self._state.as_seen(self._find_holder())) or self._has_report()
 
     def _has_report(self) -> bool:
-        return _read_reports(self._database) > self._reports
+        return self._state.reports() > self._reports
 
     def _pause(self) -> bool:
         """Wait a moment, and return whether there is time left."""
@@ -135,36 +150,20 @@ class Launch:
         return False
 
     def _start_process(self) -> subprocess.Popen[bytes]:
-        environment = {**os.environ, _STARTED_FOR: "\n".join([*_started_for(), str(self._database)])}
-        if getattr(sys, "frozen", False):
-            # Otherwise a one-file build shares our unpacked folder, which is deleted when we exit.
-            environment["PYINSTALLER_RESET_ENVIRONMENT"] = "1"
+        variables = {**os.environ, _STARTED_FOR: "\n".join([*_started_for(), str(self._database)])}
         with self._log.open() as output:
-            start: Callable[..., subprocess.Popen[Any]] = partial(
-                subprocess.Popen,
-                self._command,
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                env=environment,
+            return attrs.evolve(self._command, words=with_safe_path(self._command.words)).start(
+                variables, output
             )
-            if sys.platform == "win32":
-                # A hidden console is better than none, because each subprocess would open a visible one.
-                flags = subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
-                # A terminal may end its whole job when it closes. Not every job lets a process leave.
-                with suppress(PermissionError):
-                    return start(creationflags=flags | subprocess.CREATE_BREAKAWAY_FROM_JOB)
-                return start(creationflags=flags)
-            return start(start_new_session=True)
 
     def _wait_for(self, process: subprocess.Popen[bytes]) -> None:
-        # The thread sets `returncode`, and leaves no zombie in a program that outlives its worker.
-        threading.Thread(target=process.wait, name="durable_queue worker", daemon=True).start()
         while self._pause():
             # Read first, because the process may work and end during the look.
             status = process.returncode
             # A start can still fail after it has the lock, so the lock counts only once our process has ended.
             if self._has_report() or (status is not None and self._has_worker()):
+                return
+            if status is not None and self._is_dismissed():
                 return
             if status is not None:
                 output = self._log.quote()
@@ -177,19 +176,52 @@ class Launch:
                         else f"It wrote nothing to {self._log}"
                     )
                 )
-        # Report for the slow worker, or each waiting caller would start another one.
-        _write_reports(self._database, self._reports + 1)
+        if not self._is_dismissed():
+            # Report for the slow worker, or each waiting caller would start another one.
+            self._state.report()
+
+    def _is_dismissed(self) -> bool:
+        """Whether `stop_worker` was called after this call had begun. The new worker then ends without a report."""
+        return self._state.stop_after(self._command.last_stop) is not None
+
+
+def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: timedelta | None) -> bool:
+    """Carry out `stop_worker`."""
+    state = WorkerState(database)
+
+    def is_starting() -> bool:
+        turn = state.turn()
+        if is_free := turn.try_acquire():
+            turn.release()
+        return not is_free
+
+    # A worker passes from the turn to the consumer lock and back, so it could slip through two looks.
+    was_running = _has_worker(state, find_holder) or is_starting() or _has_worker(state, find_holder)
+    state.request_stop(grace)
+    # A program that a task has started would wait for that task, and the task for the program.
+    if str(database) not in _started_for():
+        while is_starting():
+            threading.Event().wait(_POLL_SECONDS)
+        # A holder has no `since` while it writes its note.
+        while (holder := find_holder()) and (holder.since is None or state.is_dismissed(holder)):
+            threading.Event().wait(_POLL_SECONDS)
+    return was_running
+
+
+def _has_worker(state: WorkerState, find_holder: Callable[[], Consumer | None]) -> bool:
+    """Return whether a background worker holds the consumer lock, and raise if another kind of consumer does."""
+    for _ in range(_LOOKS):
+        if (holder := find_holder()) is None or holder.is_borrowed:
+            return False
+        if state.facts_of(holder):
+            return True
+        # The note is missing for a moment, just after the lock was taken and just before it is released.
+        threading.Event().wait(_POLL_SECONDS)
+    raise QueueInUseError(
+        f"the tasks are run by {holder}, which takes no stop request: it was started by hand, as a service, or by a "
+        "release before 0.8.0; end that process instead"
+    )
 
 
 def _started_for() -> list[str]:
     return os.environ.get(_STARTED_FOR, "").splitlines()
-
-
-def _read_reports(database: Path) -> int:
-    with open_beside(database, ".worker", "rb") as file:
-        return int.from_bytes(file.read(8))
-
-
-def _write_reports(database: Path, count: int) -> None:
-    with open_beside(database, ".worker", "r+b") as file:
-        file.write(count.to_bytes(8))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import logging
 import os
 import sys
 from collections.abc import Iterator
@@ -17,6 +18,8 @@ MAX_BYTES = 1_000_000
 """The size from which the log is cut to its last half megabyte."""
 
 _QUOTED_BYTES = 2000
+
+_WITH_TIME = logging.Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S")
 
 
 def open_beside(database: Path, suffix: str, mode: str) -> IO[bytes]:
@@ -52,18 +55,30 @@ class WorkerLog:
             file.seek(max(self._begins_at, file.seek(0, os.SEEK_END) - _QUOTED_BYTES))
             return file.read().decode(errors="replace").strip()
 
+    def write(self, text: str) -> None:
+        """Add a line that is no warning, whichever levels the program logs. This is for a worker."""
+        with suppress(OSError):
+            os.write(2, f"{_WITH_TIME.format(logging.makeLogRecord({'msg': text}))}\n".encode())
+
+    def move_to_end(self) -> None:
+        """Have this worker write behind all that is in the file. On Windows an inherited file does not append."""
+        with suppress(OSError):
+            os.lseek(1, 0, os.SEEK_END)
+
     @contextmanager
     def kept_short(self) -> Iterator[None]:
         """Trim the log once a second during a block. This is for the event loop of a worker that writes the log."""
         if isinstance(sys.stdout, io.TextIOWrapper):
             # Otherwise a `print` would appear late, or raise for a character that a Windows code page lacks.
             sys.stdout.reconfigure(line_buffering=True, errors="backslashreplace")
+        if logging.lastResort is not None and logging.lastResort.formatter is None:
+            # Python uses this handler only if the program has not set up logging.
+            logging.lastResort.setFormatter(_WITH_TIME)
 
         def trim() -> None:
             with suppress(OSError):
                 if self._trim():
-                    # On Windows an inherited file keeps its position, and does not append.
-                    os.lseek(1, 0, os.SEEK_END)
+                    self.move_to_end()
 
         async def keep_trimming() -> None:
             while True:

@@ -10,7 +10,7 @@ import os
 import platform
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import Lock, Thread
@@ -35,11 +35,26 @@ _KEEP_POLL_SECONDS: Final = 0.1
 _OUTPUTS: Final = "outputs"
 """Marks a holder that can run tasks which take outputs or have children; see `find_earlier_consumer`."""
 
+_WORKER: Final = "worker"
+
 _LOOKS, _LOOK_AFTER = 10, 0.02
 """How often in a row, and how many seconds apart, a holder must look like one of an earlier release."""
 
 _kept: dict[tuple[int, str], Callable[[], bool]] = {}
 """For each lock that has outlived its storage, by process id and path: what releases it if it is no longer needed."""
+
+_workers: dict[tuple[int, str], Mapping[str, str]] = {}
+"""What a background worker adds to its note, by process id and path."""
+
+
+@contextmanager
+def noting_worker(path: str, facts: Mapping[str, str]) -> Iterator[None]:
+    """Add the facts of a background worker to each note that this process writes for a database during a block."""
+    _workers[os.getpid(), path] = facts
+    try:
+        yield
+    finally:
+        _workers.pop((os.getpid(), path), None)
 
 
 class FileConsumerLock:
@@ -122,6 +137,11 @@ class FileConsumerLock:
                 return None
         return holder
 
+    def worker_in_note(self, holder: Consumer) -> Mapping[str, str] | None:
+        """Return what a holder has given to `noting_worker`. Return None if it has not, or has just gone."""
+        note = self._load_note()
+        return note.get(_WORKER) if note.get("pid") == holder.pid else None
+
     def _file_holder(self) -> Consumer | None:
         try:
             return self._read_note() if self._is_locked() else None
@@ -185,14 +205,15 @@ class FileConsumerLock:
     def _write_note(self) -> None:
         if self._note.since is None:
             self._note = Consumer.of_this_process(is_borrowed=self._is_borrowed)
+        note = {**self._note.to_json(), _OUTPUTS: True}
+        if facts := _workers.get((os.getpid(), self._path)):
+            note[_WORKER] = facts
         # The lock holds without it, for example on a full disk.
         with suppress(OSError), Path(self._lock_path).open("r+b") as file:
             # Padded instead of truncated, so that a reader never finds the end of a longer note after it.
             length = file.seek(0, os.SEEK_END) - _NOTE_AT
             file.seek(_NOTE_AT)
-            file.write(
-                json.dumps({**self._note.to_json(), _OUTPUTS: True}).encode().ljust(length - 1) + b"\n"
-            )
+            file.write(json.dumps(note).encode().ljust(length - 1) + b"\n")
 
     def needs_renewal(self) -> bool:
         """Whether it is held on a lock file that is no longer there."""

@@ -12,7 +12,8 @@ from pathlib import Path
 import pytest
 
 from durable_queue import DurableQueueError, MemoryQueueStorage, QueueStateError
-from durable_queue.blocking._launcher import Launch, _read_reports
+from durable_queue.blocking._launcher import Launch
+from durable_queue.blocking._worker_state import WorkerState
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import IS_WINDOWS, needs_pty, needs_symlinks
@@ -189,14 +190,14 @@ def test_a_worker_that_is_never_seen_with_the_lock_has_still_worked(queue, monke
 
 def test_a_command_that_fails_after_it_had_the_lock_is_an_error(queue, monkeypatch):
     """S13.20: the check of the encryption keys, for example, comes after the lock."""
-    looks = count()
+    looks, reports = count(), WorkerState.reports
 
-    def fail_after_some_looks(database):
+    def fail_after_some_looks(state):
         if queue.consumer() is not None and next(looks) == 50:
             STAY.unlink()
-        return _read_reports(database)
+        return reports(state)
 
-    monkeypatch.setattr("durable_queue.blocking._launcher._read_reports", fail_after_some_looks)
+    monkeypatch.setattr(WorkerState, "reports", fail_after_some_looks)
     with pytest.raises(DurableQueueError, match="ValueError: cannot start"):
         queue.ensure_worker([sys.executable, "-c", FAILING_START])
 

@@ -3,15 +3,20 @@
 A program that adds a task first stores it, and then looks at the consumer lock. The worker does the reverse: it first
 releases the lock, and then looks at the tasks. So either the program finds the lock free and starts a new worker, or
 this worker finds the task and starts again.
+
+A worker that `ensure_worker` has started also has a `Duty`, which can end its work before the tasks are done.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Collection
 from datetime import timedelta
+from functools import partial
 
+from durable_queue._core.scheduling import GROUP, next_runs
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
@@ -21,7 +26,7 @@ from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue.errors import StorageError
 from durable_queue.health import Consumer, RunState
-from durable_queue.storage import pages
+from durable_queue.storage import QueueStorage, pages
 from durable_queue.storage._ordering import can_be_claimed
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -42,14 +47,52 @@ def runs_tasks(holder: Consumer | None) -> bool:
     return holder is not None and holder.since is not None and not (holder.is_borrowed or is_leaving(holder))
 
 
+class Duty(ABC):
+    """What a background worker has to do besides its tasks."""
+
+    @property
+    @abstractmethod
+    def has_ended(self) -> bool:
+        """Whether the worker was told to stop, or has handed over. That is final."""
+
+    @abstractmethod
+    def as_seen(self, holder: Consumer | None) -> Consumer | None:
+        """Return the holder of the consumer lock, as stopping if it was told to stop."""
+
+    @abstractmethod
+    async def obey(self, stop: Callable[[timedelta | None], Awaitable[object]]) -> None:
+        """Call `stop` with the grace of each stop request, until this is cancelled."""
+
+    @abstractmethod
+    async def must_leave(self, storage: QueueStorage, task_ids: Collection[str]) -> bool:
+        """Whether the worker has to leave the tasks that it has just read, and all others, to a successor."""
+
+    @abstractmethod
+    async def hand_over(self, stop: Callable[[], Awaitable[object]], is_stopped: Callable[[], bool]) -> None:
+        """Stop the queue and start a successor, unless somebody stops the worker first. A failure is logged."""
+
+
 class UntilDone:
-    """One call of `work_until_done`."""
+    """One call of `work_until_done`.
+
+    Args:
+        schedules: as for `work_until_done`.
+        duty: None unless `ensure_worker` has started this process.
+    """
 
     def __init__(
-        self, parts: Parts, writer: Writer, worker: Worker, lifecycle: Lifecycle, waits: Waits
+        self,
+        parts: Parts,
+        writer: Writer,
+        worker: Worker,
+        lifecycle: Lifecycle,
+        waits: Waits,
+        *,
+        schedules: bool | None,
+        duty: Duty | None,
     ) -> None:
         self._parts, self._writer, self._worker, self._lifecycle = parts, writer, worker, lifecycle
-        self._waits = waits
+        self._waits, self._schedules, self._duty = waits, schedules, duty
         self._expected_stops = lifecycle.stop_calls
         self._awaited: StoredTask | None = None
         self._looked_at: tuple[int, int] | None = None
@@ -64,17 +107,38 @@ class UntilDone:
         """
         # A task's `sys.exit()` would end this worker and each of its successors, where nobody sees it.
         self._parts.services.set_survives_exits(survives=True)
+        if self._duty is None:
+            await self._run(report)
+            return
+        obeying = asyncio.Task(self._duty.obey(self._lifecycle.stop), name="durable_queue stop requests")
+        try:
+            await self._run(report)
+        finally:
+            obeying.cancel()
+            self._worker.claimer.set_veto(None)
+
+    async def _run(self, report: Callable[[], None]) -> None:
         while await self._start(report):
-            report()
+            if not self._has_duty_ended:
+                report()
             await self._waits.paced(self._work())
+            if self._duty and self._worker.claimer.is_vetoed and not self._is_stopped_by_others:
+                await self._duty.hand_over(self._stop, lambda: self._is_stopped_by_others)
             await self._stop()
-            if self._is_stopped_by_others or not (await self._find_work() or await self._has_new_waiting()):
+            if self._is_stopped_by_others:
                 return
+            if not (await self._find_work() or await self._has_new_waiting()):
+                await self._warn_of_schedules()
+                return
+
+    @property
+    def _has_duty_ended(self) -> bool:
+        return self._duty is not None and self._duty.has_ended
 
     @property
     def _is_stopped_by_others(self) -> bool:
         is_closed = self._parts.status.is_closing or self._parts.notifier.is_closed
-        return is_closed or self._lifecycle.stop_calls != self._expected_stops
+        return is_closed or self._lifecycle.stop_calls != self._expected_stops or self._has_duty_ended
 
     async def _stop(self, grace: timedelta | None = None) -> None:
         self._expected_stops += 1
@@ -85,8 +149,15 @@ class UntilDone:
         status, mailbox = self._parts.status, self._parts.storage.consumer_mailbox
         if status.state is RunState.STANDBY:
             await self._stop()
+        if self._duty:
+            self._worker.claimer.set_veto(partial(self._duty.must_leave, self._parts.storage))
+            if status.is_started:
+                # The program has started the queue itself, when nothing showed that it is a background worker.
+                await self._parts.outages.publish()
         while not status.is_started:
             holder = None if mailbox is None else await mailbox.consumer()
+            if self._duty:
+                holder = self._duty.as_seen(holder)
             if runs_tasks(holder) or self._is_stopped_by_others:
                 return False
             try:
@@ -129,7 +200,8 @@ class UntilDone:
 
     @property
     def _is_consuming(self) -> bool:
-        return self._parts.status.state in (RunState.RUNNING, RunState.PAUSED)
+        is_started = self._parts.status.state in (RunState.RUNNING, RunState.PAUSED)
+        return is_started and not self._worker.claimer.is_vetoed
 
     @property
     def _is_storage_gone(self) -> bool:
@@ -171,7 +243,21 @@ class UntilDone:
     def _is_work(self, task: StoredTask) -> bool:
         now = self._parts.clock.now()
         is_future_run = task.schedule is not None and (task.next_attempt_at or now) > now
-        return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_future_run)
+        is_left = is_future_run and not self._schedules
+        return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_left)
+
+    async def _warn_of_schedules(self) -> None:
+        """Say which schedules nobody will run. Whoever has started a worker by hand can see that it has ended."""
+        if self._duty is None or self._schedules is not None:
+            return
+        runs = next_runs(await self._parts.storage.get_by_group(GROUP, status=TaskStatus.PENDING))
+        if names := sorted({rule.name for rule, run in runs if can_be_claimed(run)}):
+            logger.warning(
+                "the worker ends, so these schedules do not run on time: %s; call work_until_done(schedules=True) to "
+                "stay for them, or pass schedules=False to leave them without this warning",
+                ", ".join(map(repr, names)),
+                extra={"task_id": None, "task_type": None},
+            )
 
     def _gate_to_name(self, task: StoredTask) -> str | None:
         if self._has_named_gate or task.status is TaskStatus.RUNNING:

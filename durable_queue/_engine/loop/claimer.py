@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from datetime import timedelta
 from functools import partial
 
@@ -19,14 +19,26 @@ from durable_queue.tasks import StoredTask, TaskStatus
 LONG_WAIT = timedelta(minutes=1)
 """How long the retry of another task must delay a task to get a warning. Short waits for retries are routine."""
 
+Veto = Callable[[Collection[str]], Awaitable[bool]]
+"""Returns whether all claims have to end. It gets the ids of the tasks that a search is about to change."""
+
 
 class Claimer:
-    """Puts the claims into the worker's transactions."""
+    """Puts the claims into the worker's transactions.
+
+    Attributes:
+        is_vetoed: whether the function of `set_veto` has ended the claims.
+    """
 
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._ready = parts.ready
         self._successors = Successors()
+        self.set_veto(None)
+
+    def set_veto(self, veto: Veto | None) -> None:
+        """Allow claims again. From now on, ask this function after the reads of each search, and before its write."""
+        self._veto, self.is_vetoed = veto, False
 
     def free_slots(self, being_freed: int = 0, single: Batch | None = None) -> int:
         """Return how many tasks may be claimed now.
@@ -36,7 +48,7 @@ class Claimer:
             single: the refused claim that is to be repeated, or None for new claims.
         """
         parts, slots = self._parts, self._parts.slots
-        if not parts.status.may_claim or slots.is_exiting or slots.seems_to_exit:
+        if not parts.status.may_claim or slots.is_exiting or slots.seems_to_exit or self.is_vetoed:
             return 0
         if not parts.failed.waiting:
             return slots.count - len(slots.attempts) + being_freed
@@ -44,7 +56,7 @@ class Claimer:
             return 0
         return slots.count - parts.failed.slots_used + being_freed
 
-    async def claim_into(self, tx: Transaction, batch: Batch, generation: int) -> None:
+    def claim_into(self, tx: Transaction, batch: Batch, generation: int) -> Awaitable[None]:
         """Add the claims of a batch to its transaction.
 
         Args:
@@ -52,6 +64,22 @@ class Claimer:
             batch: gets the claims.
             generation: `Timers.generation` from before the transaction's first read.
         """
+        if self._veto is None:
+            return self._claim(tx, batch, generation)
+        return self._claim_unless(self._veto, tx, batch, generation)
+
+    async def _claim_unless(self, veto: Veto, tx: Transaction, batch: Batch, generation: int) -> None:
+        mark, used_runs, was_due = len(tx.journal), list(tx.used_runs), self._parts.timers.may_be_ready
+        await self._claim(tx, batch, generation)
+        changed = {task_id for task_id, *_ in tx.journal[mark:]}
+        # A search without a find counts too: it may be the old code's gate or limit that keeps the tasks back.
+        if (changed or was_due) and not self.is_vetoed and await veto(changed):
+            tx.undo(mark)
+            # The runs that the outcomes and the housekeeping have ended still need their successors.
+            tx.used_runs = used_runs
+            batch.claimed, self.is_vetoed = [], True
+
+    async def _claim(self, tx: Transaction, batch: Batch, generation: int) -> None:
         parts = self._parts
         if self._ready.keyed.types:
             await self._find_keys_in_use(tx)

@@ -28,11 +28,15 @@ REFRESH_EVERY = 0.1
 
 
 class Worker:
-    """Decides what a started queue writes, apart from calls."""
+    """Decides what a started queue writes, apart from calls.
+
+    Attributes:
+        claimer: fills its free slots.
+    """
 
     def __init__(self, parts: Parts, claimer: Claimer) -> None:
         self._parts = parts
-        self._claimer = claimer
+        self.claimer = claimer
         self._refresh_at = 0.0
 
     def start(self) -> None:
@@ -89,7 +93,7 @@ class Worker:
         has_work = (
             bool(parts.slots.ended)
             or timers.needs_housekeeping
-            or (timers.may_be_ready and self._claimer.free_slots() > 0)
+            or (timers.may_be_ready and self.claimer.free_slots() > 0)
         )
         if failed.waiting and (single := failed.take_waiting(has_other_work=has_work)):
             return single
@@ -107,7 +111,7 @@ class Worker:
             finished |= {task.id: task for task in await self._parts.housekeeping.run(tx)}
         if (needed := self._may_affect_others(finished, tx)) or tx.by_dependency:
             await settle(tx, needed, alone=not tx.new)
-        await self._claimer.claim_into(tx, batch, generation)
+        await self.claimer.claim_into(tx, batch, generation)
         if tx.used_runs:
             await self._parts.housekeeping.plan_next_runs(tx)
 
@@ -159,7 +163,7 @@ class Worker:
         if parts.progress.entries:
             parts.progress.observe(tx)
         if tx.stopping:
-            self._claimer.note_stopping(tx.stopping)
+            self.claimer.note_stopping(tx.stopping)
         if parts.status.is_started:
             parts.timers.observe(tx)
             if parts.ready.observe(tx):
@@ -200,7 +204,7 @@ class Worker:
             failed.written(batch)
         if batch.attempts:
             parts.slots.free(batch.attempts)
-            self._claimer.after_outcomes(batch.claimed)
+            self.claimer.after_outcomes(batch.claimed)
         for claimed in batch.claimed:
             # A call in the same transaction may have changed the record, for example with a cancel request.
             parts.slots.begin(tx.records.get(claimed.id) or claimed)
@@ -223,9 +227,9 @@ class Worker:
             while parts.outages.has_changed and status.is_started:
                 await parts.outages.publish()
             if parts.limiter.is_limited and parts.slots.is_default:
-                await self._claimer.warn_of_default_slot()
+                await self.claimer.warn_of_default_slot()
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
             parts.failed.back_off(error)
         else:
             if status.is_started:
-                parts.timers.arm(can_claim=self._claimer.free_slots() > 0)
+                parts.timers.arm(can_claim=self.claimer.free_slots() > 0)

@@ -1,0 +1,183 @@
+"""A worker that `ensure_worker` has started: it follows the code of its tool, and obeys `stop_worker`.
+
+The worker is *outdated* once its files have changed. It looks at them after the reads of each claim, and before the
+write. So it sees every edit that was made before one of those tasks was stored.
+
+An outdated worker *hands over* (S13.21):
+
+1. It takes the turn of `_worker_state`, and keeps it to the end. No caller starts a second successor, and
+   `stop_worker` can see that a worker is there.
+2. It stops without a grace, and waits until its files have rested. It keeps reporting, because it answers for the
+   tasks that are added meanwhile.
+3. It starts its own command, and waits for that process to report.
+
+If the successor ends without a report, this worker goes on with the old code. The cure may be in a file that the old
+code has never loaded. So it tries again before it begins a task that was stored or changed after the failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import os
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager, ExitStack
+from datetime import datetime, timedelta
+from functools import cache
+from pathlib import Path
+
+import attrs
+
+from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, Duty
+from durable_queue.blocking._loaded_files import LoadedFiles
+from durable_queue.blocking._worker_command import WorkerCommand, current_folder
+from durable_queue.blocking._worker_log import WorkerLog
+from durable_queue.blocking._worker_state import WorkerFacts, WorkerState
+from durable_queue.clock import SystemQueueClock
+from durable_queue.health import Consumer
+from durable_queue.storage import QueueStorage
+
+logger = logging.getLogger("durable_queue")
+
+REST_SECONDS = 1.0
+"""For how long the files must stay the same before a restart. An upgrade writes many, one after the other."""
+
+MAX_REST_WAIT_SECONDS = 60.0
+"""For how long a stopped worker waits for that rest. Another program may rewrite a file all the time."""
+
+MAX_IDLE_RESTARTS = 3
+"""How many workers in a row may be outdated from their start. A tool may write a module each time that it starts."""
+
+_STOP_POLL_SECONDS = 0.25
+
+_NO_TASK = {"task_id": None, "task_type": None}
+
+
+@cache
+def background_worker(database: Path) -> BackgroundWorker | None:
+    """Return the part of this process as the worker of a file; None if it was started by hand or by release 0.7.0."""
+    command = WorkerCommand.take_own(database)
+    return None if command is None else BackgroundWorker(command)
+
+
+class BackgroundWorker(Duty):
+    """The duty of this process, which lasts over all its calls of `work_until_done`."""
+
+    def __init__(self, command: WorkerCommand) -> None:
+        self._command, self._database = command, Path(command.database)
+        self._state, self._log = WorkerState(self._database), WorkerLog(self._database)
+        self._facts = WorkerFacts(str(command.program), command.last_stop)
+        # A copy, because tasks may set variables.
+        self._variables = dict(os.environ)
+        self._clock = SystemQueueClock()
+        since = command.launched_at if command.idle_restarts < MAX_IDLE_RESTARTS else math.inf
+        self._files = LoadedFiles(command.program, since)
+        self._was_ever_current = self._has_ended = self._has_warned_of_check = False
+        self._tried_at: datetime | None = None
+
+    def on_duty(self) -> AbstractContextManager[None]:
+        """Return a context in which other processes know this one as a background worker."""
+        return self._state.publishing(self._facts)
+
+    @property
+    def has_ended(self) -> bool:
+        self._has_ended = self._has_ended or self._state.stop_after(self._command.last_stop) is not None
+        return self._has_ended
+
+    def as_seen(self, holder: Consumer | None) -> Consumer | None:
+        return self._state.as_seen(holder)
+
+    async def obey(self, stop: Callable[[timedelta | None], Awaitable[object]]) -> None:
+        last_stop, stops = self._command.last_stop, []
+        while True:
+            await asyncio.sleep(_STOP_POLL_SECONDS)
+            # The loop goes on during the stop, because a second request may have a shorter grace.
+            if request := self._state.stop_after(last_stop):
+                last_stop, self._has_ended = request.id, True
+                stops.append(asyncio.ensure_future(stop(request.grace)))
+
+    async def must_leave(self, storage: QueueStorage, task_ids: Collection[str]) -> bool:
+        if self.has_ended or self._is_outdated():
+            return True
+        self._was_ever_current = True
+        if self._tried_at is None:
+            return False
+        tasks = await storage.get_many(task_ids) if task_ids else {}
+        return any(self._tried_at < task.updated_at <= self._clock.now() for task in tasks.values())
+
+    def _is_outdated(self) -> bool:
+        try:
+            if not current_folder():
+                # Not the database's folder, where a relative path could begin to mean one of the user's files.
+                os.chdir(self._database.anchor)
+            return self._files.have_changed()
+        except Exception:
+            # The queue would take the error for a fault of the storage, and would run nothing.
+            if not self._has_warned_of_check:
+                logger.exception("the worker cannot check whether the tool has changed", extra=_NO_TASK)
+            self._has_warned_of_check = True
+            return False
+
+    async def hand_over(self, stop: Callable[[], Awaitable[object]], is_stopped: Callable[[], bool]) -> None:
+        async def pause() -> None:
+            await asyncio.sleep(LOCK_POLL_SECONDS)
+            if is_stopped():
+                raise _CalledOffError
+
+        self._log.write("the tool has changed; the worker lets its running tasks end, and starts again")
+        try:
+            with ExitStack() as stack:
+                turn = self._state.turn()
+                while not turn.try_acquire():
+                    await pause()
+                stack.callback(turn.release)
+                await self._stop_and_rest(stop, pause)
+                self._tried_at = self._clock.now()
+                failure = await self._start_successor(pause)
+        except _CalledOffError:
+            return
+        except OSError as error:
+            failure = f"cannot be started: {error}"
+        self._has_ended |= failure is None
+        if failure is not None:
+            self._log.move_to_end()
+            logger.warning(
+                "the worker goes on with the old code, because its command %s", failure, extra=_NO_TASK
+            )
+
+    async def _stop_and_rest(
+        self, stop: Callable[[], Awaitable[object]], pause: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Return once the running tasks have ended and the files have rested."""
+        self._files.watch_installers()
+        stopping = asyncio.ensure_future(stop())
+        while not stopping.done():
+            self._state.report()
+            await pause()
+        await stopping
+        give_up_at = self._clock.monotonic() + MAX_REST_WAIT_SECONDS
+        while self._is_outdated() or self._clock.monotonic() < self._files.changed_at + REST_SECONDS:
+            if self._clock.monotonic() > give_up_at:
+                return
+            self._state.report()
+            await pause()
+
+    async def _start_successor(self, pause: Callable[[], Awaitable[None]]) -> str | None:
+        """Return None once a successor has begun, or else what has become of the command."""
+        idle_restarts = 0 if self._was_ever_current else self._command.idle_restarts + 1
+        reports = self._state.reports()
+        with self._log.open() as output:
+            process = attrs.evolve(self._command, idle_restarts=idle_restarts).start(self._variables, output)
+        while True:
+            await pause()
+            # Read first, because the process may work and end during the look.
+            status = process.returncode
+            if self._state.reports() > reports:
+                return None
+            if status is not None:
+                return f"has ended with status {status} before it had begun to work; see {self._log}"
+
+
+class _CalledOffError(Exception):
+    """The queue was stopped or the worker was dismissed during a hand-over."""

@@ -1,0 +1,149 @@
+"""The command of a background worker: how it is started, and what the new process learns about its launch."""
+
+from __future__ import annotations
+
+import importlib.util
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import IO, Any, Self
+
+import attrs
+
+from durable_queue.clock import SystemQueueClock
+
+_LAUNCH = "DURABLE_QUEUE_WORKER_LAUNCH"
+"""The environment variable with the `WorkerCommand` that has started this process, as JSON."""
+
+
+@attrs.frozen(kw_only=True)
+class WorkerCommand:
+    """A worker's command, with all that the worker needs in order to start it again.
+
+    Attributes:
+        words: the program and its arguments.
+        database: the queue's file.
+        folder: where the command runs; empty if that folder was deleted.
+        last_stop: the id of the last stop request before the launch.
+        idle_restarts: how many predecessors in a row were outdated from their start.
+        launched_at: when the command was started, as a timestamp; 0 before that.
+    """
+
+    words: Sequence[str]
+    database: str
+    folder: str
+    last_stop: str
+    idle_restarts: int = 0
+    launched_at: float = 0.0
+
+    @classmethod
+    def take_own(cls, database: Path) -> Self | None:
+        """Return the command that has started this process as the worker of a file, or None. This works once."""
+        fields = json.loads(os.environ.get(_LAUNCH, "{}"))
+        if fields.get("database") != str(database):
+            return None
+        # A program that a task starts is no such worker.
+        del os.environ[_LAUNCH]
+        # The launcher may be a later release with more fields.
+        return cls(**{name: fields[name] for name in attrs.fields_dict(cls)})
+
+    @property
+    def program(self) -> Path:
+        """The file that the command runs."""
+        return Path(self.folder, shutil.which(self.words[0]) or self.words[0])
+
+    def start(self, variables: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+        """Start a detached process. Its `returncode` is set when it ends."""
+        launch = attrs.asdict(self) | {"launched_at": SystemQueueClock().now().timestamp()}
+        variables = {**variables, _LAUNCH: json.dumps(launch)}
+        if getattr(sys, "frozen", False):
+            # Otherwise a one-file build shares our unpacked folder, which is deleted when we exit.
+            variables["PYINSTALLER_RESET_ENVIRONMENT"] = "1"
+        folder = self.folder if os.path.isdir(self.folder) else Path(self.database).anchor  # noqa: PTH112 - "" is no folder
+        process = _start_detached(
+            partial(
+                subprocess.Popen,
+                self.words,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                env=variables,
+                # A user may be unable to enter the current folder by its name, as under sudo.
+                cwd=None if folder == current_folder() else folder,
+            )
+        )
+        # The thread leaves no zombie in a program that outlives its worker.
+        threading.Thread(target=process.wait, name="durable_queue worker", daemon=True).start()
+        return process
+
+
+def _start_detached(start: Callable[..., subprocess.Popen[Any]]) -> subprocess.Popen[Any]:
+    if sys.platform == "win32":
+        # A hidden console is better than none, because each subprocess would open a visible one.
+        flags = subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
+        # A terminal may end its whole job when it closes. Not every job lets a process leave.
+        with suppress(PermissionError):
+            return start(creationflags=flags | subprocess.CREATE_BREAKAWAY_FROM_JOB)
+        return start(creationflags=flags)
+    return start(start_new_session=True)
+
+
+def environment_of(program: Path) -> str:
+    """Return the virtual environment of a program, or else the program itself.
+
+    So a frozen tool counts by its executable. Its `sys.prefix` would not do, because a one-file build has a new one at
+    each start.
+    """
+    above = program.parent.parent
+    return os.path.realpath(above if os.path.exists(above / "pyvenv.cfg") else program)  # noqa: PTH110 - never raises
+
+
+def current_folder() -> str:
+    """Return the current folder, or an empty text if it was deleted."""
+    with suppress(OSError):
+        return str(Path.cwd())
+    return ""
+
+
+def with_safe_path(words: Sequence[str]) -> list[str]:
+    """Add ``-P`` to ``python -m``, unless the caller imports from the current folder too.
+
+    Without that option, a ``random.py`` of the user would take the place of the standard module in the worker.
+    """
+    module = _module_of(words)
+    if module is None or any(_is_current_folder(entry) for entry in sys.path):
+        return list(words)
+    package = module.partition(".")[0]
+    # If the caller cannot import the package, the command means the one in the current folder.
+    is_found = package in sys.modules or importlib.util.find_spec(package) is not None
+    return [words[0], "-P", *words[1:]] if is_found else list(words)
+
+
+def _module_of(words: Sequence[str]) -> str | None:
+    """Return the module that a command runs with the caller's own Python, or None."""
+    program, own = Path(shutil.which(words[0]) or words[0]), Path(sys.executable or "")
+    is_own = program == own or (program.parent == own.parent and program.name.startswith("python"))
+    if not is_own or getattr(sys, "frozen", False):
+        return None
+    arguments = iter(words[1:])
+    for word in arguments:
+        if word == "-m":
+            return next(arguments, None)
+        if word in ("-W", "-X"):
+            next(arguments, None)
+        elif word == "-c" or not word.startswith("-"):
+            break
+    return None
+
+
+def _is_current_folder(entry: str) -> bool:
+    with suppress(OSError, TypeError):
+        return Path(entry).samefile(Path())
+    return False

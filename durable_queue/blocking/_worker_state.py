@@ -1,0 +1,121 @@
+"""What the background workers of one SQLite file and their callers share, apart from the tasks.
+
+**The turn** is the lock ``FILE.worker.lock``. Whoever starts a worker holds it until that worker has begun, so that
+one process is started at a time.
+
+**A report** is a worker's promise that a worker will look at the tasks. The consumer lock cannot show that: a worker
+with little to do can come and go between two looks, and another may be waiting for a stopping predecessor. A worker
+reports by increasing the number in the first eight bytes of ``FILE.worker``. A caller has stored its tasks before it
+reads that number. If the number then grows, a worker will find those tasks.
+
+**A stop request** follows in the same file, with a random id. Each worker knows the id from before its launch, and is
+*dismissed* once the file has another. So a request ends all workers that were launched before it, and no later one.
+
+**The facts** of a worker are in its note in the consumer lock. Any other consumer has none.
+
+Release 0.7.0 knows only the turn and the reports.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import struct
+from contextlib import AbstractContextManager, suppress
+from datetime import timedelta
+from pathlib import Path
+from typing import NamedTuple
+
+import attrs
+
+from durable_queue.blocking._worker_log import open_beside
+from durable_queue.health import Consumer
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock, noting_worker
+from durable_queue_sqlite._file.lock_file import LockFile
+
+_REPORT_BYTES = 8
+_STOP_REQUEST = struct.Struct("!d8s")
+
+
+class StopRequest(NamedTuple):
+    """A call of `stop_worker`."""
+
+    id: str
+    grace: timedelta | None
+
+
+class WorkerFacts(NamedTuple):
+    """What a worker tells other processes about itself.
+
+    Attributes:
+        program: the file that its command runs.
+        last_stop: the id of the last stop request before its launch.
+    """
+
+    program: str
+    last_stop: str
+
+
+class WorkerState:
+    """Reads and writes the shared state of one database."""
+
+    def __init__(self, database: Path) -> None:
+        self._database = database
+        self._path = Path(f"{database}.worker")
+
+    def turn(self) -> LockFile:
+        """Return the lock for starting a worker, not yet acquired."""
+        return LockFile(f"{self._path}.lock", str(self._database))
+
+    def reports(self) -> int:
+        """Return the number of reports so far."""
+        with open_beside(self._database, ".worker", "rb") as file:
+            return int.from_bytes(file.read(_REPORT_BYTES))
+
+    def report(self) -> None:
+        """Promise that a worker will look at the tasks."""
+        # The file is missing if the program never calls `ensure_worker`.
+        if self._path.exists():
+            with suppress(OSError):
+                self._write(0, (self.reports() + 1).to_bytes(_REPORT_BYTES))
+
+    def request_stop(self, grace: timedelta | None) -> None:
+        """Dismiss all workers that have been launched so far."""
+        seconds = math.inf if grace is None else grace.total_seconds()
+        self._write(_REPORT_BYTES, _STOP_REQUEST.pack(seconds, os.urandom(8)))
+
+    def last_stop(self) -> str:
+        """Return the id of the last stop request, or an empty text."""
+        return request.id if (request := self.stop_after("")) else ""
+
+    def stop_after(self, last_stop: str) -> StopRequest | None:
+        """Return the last stop request, unless it has this id."""
+        try:
+            seconds, id_ = _STOP_REQUEST.unpack_from(self._path.read_bytes(), _REPORT_BYTES)
+        except (OSError, struct.error):
+            return None
+        grace = timedelta(seconds=seconds) if seconds < timedelta.max.total_seconds() else None
+        return None if id_.hex() == last_stop else StopRequest(id_.hex(), grace)
+
+    def publishing(self, facts: WorkerFacts) -> AbstractContextManager[None]:
+        """Return a context in which this process shows these facts whenever it holds the consumer lock."""
+        return noting_worker(str(self._database), facts._asdict())
+
+    def facts_of(self, holder: Consumer | None) -> WorkerFacts | None:
+        """Return the facts of the holder of the consumer lock. Return None if it has none, or has just gone."""
+        noted = None if holder is None else FileConsumerLock(str(self._database)).worker_in_note(holder)
+        return None if noted is None else WorkerFacts(noted["program"], noted["last_stop"])
+
+    def is_dismissed(self, holder: Consumer | None) -> bool:
+        """Whether the holder of the consumer lock is a worker that has to stop."""
+        facts = self.facts_of(holder)
+        return facts is not None and self.stop_after(facts.last_stop) is not None
+
+    def as_seen(self, holder: Consumer | None) -> Consumer | None:
+        """Return a dismissed holder as stopping, although it may not have noticed the request yet."""
+        return attrs.evolve(holder, is_stopping=True) if holder and self.is_dismissed(holder) else holder
+
+    def _write(self, offset: int, data: bytes) -> None:
+        with open_beside(self._database, ".worker", "r+b") as file:
+            file.seek(offset)
+            file.write(data)
