@@ -306,7 +306,9 @@ class BlockingQueue:
             engine.binding.bind()
             parts = engine, engine.writer, engine.worker, engine.lifecycle, engine.waits
             with as_worker(database) as report, nullcontext() if duty is None else duty.on_duty():
-                await UntilDone(*parts, schedules=schedules, duty=duty).run(report)
+                await UntilDone(*parts, schedules=schedules, duty=duty).run(
+                    report if duty is None else duty.report
+                )
 
         with without_our_frames:
             if not isinstance(schedules, bool | None):

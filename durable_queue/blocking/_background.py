@@ -80,6 +80,10 @@ class BackgroundWorker(Duty):
         """Return a context in which other processes know this one as a background worker."""
         return self._state.publishing(self._facts)
 
+    def report(self) -> None:
+        """Promise that a worker will look at the tasks, unless this one is dismissed."""
+        self._state.report(self._command.last_stop)
+
     @property
     def has_ended(self) -> bool:
         self._has_ended = self._has_ended or self._state.stop_after(self._command.last_stop) is not None
@@ -153,14 +157,14 @@ class BackgroundWorker(Duty):
         self._files.watch_installers()
         stopping = asyncio.ensure_future(stop())
         while not stopping.done():
-            self._state.report()
+            self.report()
             await pause()
         await stopping
         give_up_at = self._clock.monotonic() + MAX_REST_WAIT_SECONDS
         while self._is_outdated() or self._clock.monotonic() < self._files.changed_at + REST_SECONDS:
             if self._clock.monotonic() > give_up_at:
                 return
-            self._state.report()
+            self.report()
             await pause()
 
     async def _start_successor(self, pause: Callable[[], Awaitable[None]]) -> str | None:

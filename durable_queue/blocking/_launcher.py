@@ -80,9 +80,7 @@ class Launch:
     ) -> None:
         self._database, self._find_holder = database, find_holder
         self._state, self._log = WorkerState(database), WorkerLog(database)
-        self._command = WorkerCommand(
-            words=command, database=str(database), folder=current_folder(), last_stop=self._state.last_stop()
-        )
+        self._command = WorkerCommand(words=command, database=str(database), folder=current_folder())
         self._clock = SystemQueueClock()
         self._deadline = self._clock.monotonic() + PATIENCE
         self._reports = 0
@@ -150,11 +148,13 @@ class Launch:
         return False
 
     def _start_process(self) -> subprocess.Popen[bytes]:
+        # After the look at the reports: a stop request is either known to the worker, or ends our wait.
+        self._command = attrs.evolve(
+            self._command, words=with_safe_path(self._command.words), last_stop=self._state.last_stop()
+        )
         variables = {**os.environ, _STARTED_FOR: "\n".join([*_started_for(), str(self._database)])}
         with self._log.open() as output:
-            return attrs.evolve(self._command, words=with_safe_path(self._command.words)).start(
-                variables, output
-            )
+            return self._command.start(variables, output)
 
     def _wait_for(self, process: subprocess.Popen[bytes]) -> None:
         while self._pause():
@@ -162,8 +162,6 @@ class Launch:
             status = process.returncode
             # A start can still fail after it has the lock, so the lock counts only once our process has ended.
             if self._has_report() or (status is not None and self._has_worker()):
-                return
-            if status is not None and self._is_dismissed():
                 return
             if status is not None:
                 output = self._log.quote()
@@ -176,13 +174,8 @@ class Launch:
                         else f"It wrote nothing to {self._log}"
                     )
                 )
-        if not self._is_dismissed():
-            # Report for the slow worker, or each waiting caller would start another one.
-            self._state.report()
-
-    def _is_dismissed(self) -> bool:
-        """Whether `stop_worker` was called after this call had begun. The new worker then ends without a report."""
-        return self._state.stop_after(self._command.last_stop) is not None
+        # Report for the slow worker, or each waiting caller would start another one.
+        self._state.report(self._command.last_stop)
 
 
 def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: timedelta | None) -> bool:

@@ -39,7 +39,7 @@ class WorkerCommand:
     words: Sequence[str]
     database: str
     folder: str
-    last_stop: str
+    last_stop: str = ""
     idle_restarts: int = 0
     launched_at: float = 0.0
 

@@ -10,6 +10,7 @@ reads that number. If the number then grows, a worker will find those tasks.
 
 **A stop request** follows in the same file, with a random id. Each worker knows the id from before its launch, and is
 *dismissed* once the file has another. So a request ends all workers that were launched before it, and no later one.
+It also counts as a report, because the callers that are waiting came before the stop, and need no worker now.
 
 **The facts** of a worker are in its note in the consumer lock. Any other consumer has none.
 
@@ -69,20 +70,23 @@ class WorkerState:
 
     def reports(self) -> int:
         """Return the number of reports so far."""
-        with open_beside(self._database, ".worker", "rb") as file:
-            return int.from_bytes(file.read(_REPORT_BYTES))
+        return _reports_in(self._read())
 
-    def report(self) -> None:
-        """Promise that a worker will look at the tasks."""
+    def report(self, last_stop: str | None = None) -> None:
+        """Promise that a worker will look at the tasks, unless the worker with this `last_stop` is dismissed."""
         # The file is missing if the program never calls `ensure_worker`.
-        if self._path.exists():
-            with suppress(OSError):
-                self._write(0, (self.reports() + 1).to_bytes(_REPORT_BYTES))
+        if not self._path.exists():
+            return
+        with suppress(OSError):
+            # One read, so that a stop request that comes after it takes the same number, and this report adds nothing.
+            data = self._read()
+            if last_stop is None or _stop_in(data, last_stop) is None:
+                self._write((_reports_in(data) + 1).to_bytes(_REPORT_BYTES))
 
     def request_stop(self, grace: timedelta | None) -> None:
         """Dismiss all workers that have been launched so far."""
-        seconds = math.inf if grace is None else grace.total_seconds()
-        self._write(_REPORT_BYTES, _STOP_REQUEST.pack(seconds, os.urandom(8)))
+        request = _STOP_REQUEST.pack(math.inf if grace is None else grace.total_seconds(), os.urandom(8))
+        self._write((self.reports() + 1).to_bytes(_REPORT_BYTES) + request)
 
     def last_stop(self) -> str:
         """Return the id of the last stop request, or an empty text."""
@@ -90,12 +94,9 @@ class WorkerState:
 
     def stop_after(self, last_stop: str) -> StopRequest | None:
         """Return the last stop request, unless it has this id."""
-        try:
-            seconds, id_ = _STOP_REQUEST.unpack_from(self._path.read_bytes(), _REPORT_BYTES)
-        except (OSError, struct.error):
-            return None
-        grace = timedelta(seconds=seconds) if seconds < timedelta.max.total_seconds() else None
-        return None if id_.hex() == last_stop else StopRequest(id_.hex(), grace)
+        with suppress(OSError):
+            return _stop_in(self._path.read_bytes(), last_stop)
+        return None
 
     def publishing(self, facts: WorkerFacts) -> AbstractContextManager[None]:
         """Return a context in which this process shows these facts whenever it holds the consumer lock."""
@@ -115,7 +116,22 @@ class WorkerState:
         """Return a dismissed holder as stopping, although it may not have noticed the request yet."""
         return attrs.evolve(holder, is_stopping=True) if holder and self.is_dismissed(holder) else holder
 
-    def _write(self, offset: int, data: bytes) -> None:
+    def _read(self) -> bytes:
+        with open_beside(self._database, ".worker", "rb") as file:
+            return file.read()
+
+    def _write(self, data: bytes) -> None:
         with open_beside(self._database, ".worker", "r+b") as file:
-            file.seek(offset)
             file.write(data)
+
+
+def _reports_in(data: bytes) -> int:
+    return int.from_bytes(data[:_REPORT_BYTES])
+
+
+def _stop_in(data: bytes, last_stop: str) -> StopRequest | None:
+    if len(data) < _REPORT_BYTES + _STOP_REQUEST.size:
+        return None
+    seconds, id_ = _STOP_REQUEST.unpack_from(data, _REPORT_BYTES)
+    grace = timedelta(seconds=seconds) if seconds < timedelta.max.total_seconds() else None
+    return None if id_.hex() == last_stop else StopRequest(id_.hex(), grace)

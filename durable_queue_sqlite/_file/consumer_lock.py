@@ -49,7 +49,7 @@ _workers: dict[tuple[int, str], Mapping[str, str]] = {}
 
 @contextmanager
 def noting_worker(path: str, facts: Mapping[str, str]) -> Iterator[None]:
-    """Add the facts of a background worker to each note that this process writes for a database during a block."""
+    """Add the facts of a background worker to the note whenever this process locks a database during a block."""
     _workers[os.getpid(), path] = facts
     try:
         yield
@@ -78,6 +78,7 @@ class FileConsumerLock:
         self._locked: Identity = None
         self._is_held = self._is_borrowed = False
         self._note = Consumer()
+        self._worker: Mapping[str, str] | None = None
 
     def acquire(self, *, is_borrowed: bool = False) -> None:
         """Take the lock; `is_borrowed` if it is for one call.
@@ -90,7 +91,7 @@ class FileConsumerLock:
             raise QueueInUseError(f"{name}: a live queue consumes it through this object already")
         self.release_lost(None)
         self._is_borrowed = is_borrowed
-        self._note = Consumer()
+        self._note, self._worker = Consumer(), None
         if self._path != MEMORY:
             try:
                 self._take(self.holder)
@@ -206,8 +207,10 @@ class FileConsumerLock:
         if self._note.since is None:
             self._note = Consumer.of_this_process(is_borrowed=self._is_borrowed)
         note = {**self._note.to_json(), _OUTPUTS: True}
-        if facts := _workers.get((os.getpid(), self._path)):
-            note[_WORKER] = facts
+        # The facts stay until the release, which an abandoned handler may put off until after the worker's block.
+        self._worker = _workers.get((os.getpid(), self._path), self._worker)
+        if self._worker is not None:
+            note[_WORKER] = self._worker
         # The lock holds without it, for example on a full disk.
         with suppress(OSError), Path(self._lock_path).open("r+b") as file:
             # Padded instead of truncated, so that a reader never finds the end of a longer note after it.

@@ -119,8 +119,7 @@ class UntilDone:
 
     async def _run(self, report: Callable[[], None]) -> None:
         while await self._start(report):
-            if not self._has_duty_ended:
-                report()
+            report()
             await self._waits.paced(self._work())
             if self._duty and self._worker.claimer.is_vetoed and not self._is_stopped_by_others:
                 await self._duty.hand_over(self._stop, lambda: self._is_stopped_by_others)
@@ -132,13 +131,10 @@ class UntilDone:
                 return
 
     @property
-    def _has_duty_ended(self) -> bool:
-        return self._duty is not None and self._duty.has_ended
-
-    @property
     def _is_stopped_by_others(self) -> bool:
         is_closed = self._parts.status.is_closing or self._parts.notifier.is_closed
-        return is_closed or self._lifecycle.stop_calls != self._expected_stops or self._has_duty_ended
+        has_duty_ended = self._duty is not None and self._duty.has_ended
+        return is_closed or has_duty_ended or self._lifecycle.stop_calls != self._expected_stops
 
     async def _stop(self, grace: timedelta | None = None) -> None:
         self._expected_stops += 1
