@@ -26,6 +26,7 @@ from durable_queue import (
 )
 from durable_queue.testing import FlakyStorage
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.blocking.tools import OutdatedOnRequest
 from tests.helpers.platforms import removes_open_files, signal_main_thread
 from tests.helpers.support import Work
 from tests.helpers.waiting import DEADLINE, eventually, until
@@ -120,7 +121,7 @@ def test_it_stays_for_retries_postponements_rates_and_dependents(make_queue, sto
     assert (len(calls), queue.get_task(last).result, queue.run_state) == (3, 7, RunState.IDLE)
 
 
-def test_it_leaves_held_and_parked_tasks_their_dependents_and_future_runs(make_queue, file):
+def test_it_leaves_held_and_parked_tasks_their_dependents_and_future_runs(make_queue, file, caplog):
     """S13.19."""
 
     @task
@@ -135,6 +136,7 @@ def test_it_leaves_held_and_parked_tasks_their_dependents_and_future_runs(make_q
     queue.work_until_done()
     assert [one.result for one in queue.get_tasks(status="completed")] == [4]
     assert queue.get_task(parked).hold_reason == "parked"
+    assert "hourly" not in caplog.text
 
 
 @pytest.fixture
@@ -341,3 +343,49 @@ def test_it_ends_when_its_file_is_deleted(make_queue, tmp_path):
     queue.enqueue(Work(1))
     with pytest.raises(StorageError, match="the worker has stopped"):
         queue.work_until_done()
+
+
+@pytest.mark.parametrize("kind", ["plain", "cached", "unknown", "scheduled"])
+def test_an_outdated_worker_stores_its_outcome_and_leaves_the_next_task_as_it_is(
+    make_queue, file, clock, monkeypatch, kind
+):
+    """S13.21: the claim, the hit or the parking would share a write with that outcome."""
+
+    @task(cache=True)
+    def cached() -> int:
+        return 1
+
+    @task
+    def unknown() -> None: ...
+
+    def upgrade(task, context):
+        if kind == "scheduled":
+            left.append(tool.schedule("feed", Work(2), every=60).task_id)
+            clock.advance(60)
+        else:
+            left.append(
+                tool.enqueue({"plain": Work(2), "cached": cached.bind(), "unknown": unknown.bind()}[kind])
+            )
+        duty.is_outdated = True
+
+    duty, left = OutdatedOnRequest(monkeypatch), []
+    tool, worker = make_queue(file, tasks=[cached, unknown]), make_queue(file, upgrade, tasks=[cached])
+    last = tool.enqueue(Work(1), depends_on=[tool.enqueue(cached.bind())])
+    worker.work_until_done()
+    [record] = map(tool.get_task, left)
+    assert (tool.get_task(last).status, tool.counts()["pending"], duty.has_ended) == ("completed", 1, True)
+    assert (record.status, record.held, record.attempts) == ("pending", False, 0)
+
+
+def test_an_outdated_worker_keeps_a_schedule_whose_run_expires(make_queue, file, clock, monkeypatch):
+    """S13.21: the expiry shares a write with a claim that is taken back."""
+
+    async def upgrade(task, context):
+        clock.advance(90)
+        duty.is_outdated = True
+
+    duty, queue = OutdatedOnRequest(monkeypatch), make_queue(file, upgrade)
+    first = queue.schedule("feed", Work(1), every=60, expires_in=10)
+    queue.enqueue_all([Work(2), Work(3)])
+    queue.work_until_done()
+    assert (queue.get_task(first.task_id).status, len(queue.schedules())) == ("cancelled", 1)

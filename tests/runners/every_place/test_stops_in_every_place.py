@@ -1,12 +1,14 @@
 """Being stopped is not an outcome, wherever the handler runs."""
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from durable_queue import RunState
+from tests.blocking.tools import OutdatedOnRequest
 from tests.engine.common import assert_task
-from tests.helpers.waiting import eventually, until
+from tests.helpers.waiting import DEADLINE, eventually, until
 from tests.runners.every_place import cases, functions, stopping
 from tests.runners.every_place.conftest import only_in
 
@@ -145,3 +147,23 @@ def test_a_worker_stops_only_after_its_last_task(place):
     last = place.enqueue(cases.give, "second", depends_on=[place.enqueue(cases.give, "first")])
     place.queue.work_until_done()
     assert (place.queue.get_task(last).result, place.queue.run_state) == ("second", RunState.IDLE)
+
+
+def test_a_restart_interrupts_no_task_and_begins_none(place, tmp_path, monkeypatch):
+    """S13.21: a task on a cluster goes on without the worker, and the successor gets its outcome."""
+    queue, duty, flag = place.queue, OutdatedOnRequest(monkeypatch), tmp_path / "flag"
+    queue.stop()
+    handler = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
+    queue.register(handler, run_in=place.run_in, replace=True)
+    running = queue.enqueue(handler.bind(str(flag)), group="test")
+    with ThreadPoolExecutor() as pool:
+        working = pool.submit(queue.work_until_done)
+        until(lambda: queue.progress_of(running))
+        duty.is_outdated = True
+        new = place.enqueue(cases.give, "new")
+        until(lambda: queue.run_state is not RunState.RUNNING)
+        flag.touch()
+        working.result(DEADLINE)
+    assert_task(queue.get_task(new), "pending", attempts=0)
+    queue.start()
+    assert_task(place.wait(running), "completed", attempts=1, interruptions=0)

@@ -1,0 +1,203 @@
+"""An add or a stop before each operation of a worker's restart, in one process and without timing.
+
+A launched worker reports at once, as if its process had begun, and does its work after its predecessor has returned.
+"""
+
+import itertools
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import attrs
+import pytest
+
+from durable_queue import BlockingQueue
+from durable_queue.blocking import _background
+from durable_queue.blocking._background import BackgroundWorker
+from durable_queue.blocking._launcher import Launch
+from durable_queue.blocking._loaded_files import LoadedFiles
+from durable_queue.blocking._worker_command import WorkerCommand
+from durable_queue.blocking._worker_state import WorkerState
+from durable_queue.clock import SystemQueueClock
+from durable_queue_sqlite import SqliteQueueStorage
+from tests.helpers.support import Work
+from tests.helpers.waiting import DEADLINE
+
+pytestmark = pytest.mark.slow
+
+
+class Story:
+    """One tool. Its version is the size of its file, and the task ``Work(n)`` was added under version n."""
+
+    def __init__(self, folder, patch, pool, *, starts=True):
+        folder.mkdir()
+        self.file, self.program = folder / "queue.db", folder / "tool"
+        self.countdown, self.action = -1, None
+        self.runs, self.calls, self.launched = [], [], []
+        self._pool, self._patch, self._starts = pool, patch, starts
+        self._has_settled = threading.Event()
+        self._worker_thread = None
+        self.edit()
+        self.tool = self._queue(SqliteQueueStorage(self.file, synchronous="NORMAL"))
+        patch.setattr(WorkerCommand, "start", lambda command, variables, output: self._launch(command))
+        for name in ("turn", "_read", "_write", "stop_after"):
+            patch.setattr(WorkerState, name, self._counted(ORIGINALS[name]))
+        # A caller that has come this far can do no more until the worker goes on.
+        patch.setattr(Launch, "_pause", self._settling(ORIGINALS["_pause"]))
+        patch.setattr(WorkerState, "request_stop", self._settling(ORIGINALS["request_stop"]))
+
+    def edit(self):
+        with self.program.open("a") as file:
+            file.write(".")
+
+    @property
+    def version(self):
+        return self.program.stat().st_size
+
+    def add(self):
+        self.tool.enqueue(Work(self.version))
+        self._begin(self.tool.ensure_worker, [self.program])
+
+    def stop(self):
+        self._begin(self.tool.stop_worker)
+
+    def work(self, on_first_task):
+        """Be the workers that have been launched, one after the other."""
+        story = self
+
+        class Counted(SqliteQueueStorage):
+            _open_connection = story._counted(SqliteQueueStorage._open_connection)
+
+        while self.launched:
+            duty, version = self.launched.pop(0)
+
+            async def handler(task, context, version=version):
+                self.runs.append((task.n, version))
+                if len(self.runs) == 1:
+                    self._worker_thread = threading.current_thread()
+                    on_first_task()
+
+            self._patch.setattr(_background, "background_worker", lambda database, duty=duty: duty)
+            with self._queue(Counted(self.file, synchronous="NORMAL"), handler) as queue:
+                queue.work_until_done()
+            self.countdown = -1
+            for call in self.calls:
+                call.result(DEADLINE)
+
+    def _queue(self, storage, handler=print):
+        queue = BlockingQueue(storage, start=False)
+        queue.register(Work, handler)
+        return queue
+
+    def _launch(self, command):
+        self._count()
+        if not self._starts and self.runs and threading.current_thread() is self._worker_thread:
+            return SimpleNamespace(returncode=1)
+        duty = BackgroundWorker(attrs.evolve(command, launched_at=SystemQueueClock().now().timestamp()))
+        self.launched.append((duty, self.version))
+        self._pool.submit(duty.report).result()
+        return SimpleNamespace(returncode=0 if duty.has_ended else None)
+
+    def _begin(self, method, *arguments):
+        self._has_settled = has_settled = threading.Event()
+        self.calls.append(call := self._pool.submit(method, *arguments))
+        call.add_done_callback(lambda _: has_settled.set())
+        assert has_settled.wait(DEADLINE)
+
+    def _settling(self, method):
+        def settling(*arguments):
+            answer = method(*arguments)
+            self._has_settled.set()
+            return answer
+
+        return settling
+
+    def _counted(self, method):
+        def counted(*arguments):
+            self._count()
+            return method(*arguments)
+
+        return counted
+
+    def _count(self):
+        if threading.current_thread() is self._worker_thread:
+            self.countdown -= 1
+            if self.countdown == 0:
+                self.action()
+
+
+ORIGINALS = {**vars(WorkerState), **vars(Launch)}
+
+
+@pytest.fixture
+def make_story(tmp_path, monkeypatch):
+    for name in ("REST_SECONDS", "LOCK_POLL_SECONDS"):
+        monkeypatch.setattr(_background, name, 0.002)
+    monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", 0)
+    monkeypatch.setattr("durable_queue.blocking._launcher._POLL_SECONDS", 0.002)
+    monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", DEADLINE)
+    monkeypatch.setattr(LoadedFiles, "_files_of_new_modules", lambda self: [])
+    stories = []
+
+    def make(**options):
+        stories.append(Story(tmp_path / str(len(stories)), monkeypatch, pool, **options))
+        return stories[-1]
+
+    with ThreadPoolExecutor() as pool:
+        yield make
+    for story in stories:
+        story.tool.close()
+
+
+def each_moment(make_story, act, **options):
+    """Yield a finished story for each operation of a restart, in which `act` came before that operation."""
+    for moment in itertools.count(1):
+        story = make_story(**options)
+
+        def upgrade(story=story, moment=moment):
+            story.edit()
+            story.tool.enqueue(Work(story.version))
+            story.action, story.countdown = lambda: act(story), moment
+
+        story.add()
+        story.work(upgrade)
+        if len(story.calls) == 1:
+            assert moment > 15
+            return
+        yield story
+        story.tool.close()
+
+
+def edit_and_add(story):
+    story.edit()
+    story.add()
+
+
+def stop_and_add(story):
+    story.stop()
+    story.add()
+
+
+@pytest.mark.parametrize("act", [Story.add, edit_and_add, stop_and_add])
+def test_an_add_is_not_stranded_repeated_or_run_by_old_code(make_story, act):
+    """S13.20, S13.21, S13.22."""
+    for story in each_moment(make_story, act):
+        assert (len(story.runs), story.tool.counts()["completed"]) == (3, 3)
+        assert all(added <= ran for added, ran in story.runs)
+
+
+def test_an_add_is_not_stranded_if_the_restart_fails(make_story):
+    """S13.20, S13.21."""
+    for story in each_moment(make_story, Story.add, starts=False):
+        assert (len(story.runs), story.tool.counts()["completed"]) == (3, 3)
+
+
+def test_no_task_begins_after_a_stop(make_story):
+    """S13.22."""
+    answers = []
+    for story in each_moment(make_story, Story.stop):
+        assert story.runs == [(1, 1)]
+        answers.append(story.calls[-1].result())
+    # The successor of these stories does not take the lock, so nobody is there once the old worker has let go.
+    assert answers == sorted(answers, reverse=True)
+    assert answers.count(False) <= 2

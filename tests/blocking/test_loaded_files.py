@@ -1,0 +1,179 @@
+"""Which files a background worker watches, and what its command becomes."""
+
+import importlib
+import math
+import os
+import sys
+import time
+import types
+from pathlib import Path
+
+import pytest
+
+from durable_queue.blocking._loaded_files import LoadedFiles
+from durable_queue.blocking._worker_command import environment_of, with_safe_path
+from tests.helpers.platforms import needs_symlinks
+
+LONG_AGO = 1_000_000_000
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    """Makes an old file, and enters it as a loaded module. No other modules are loaded."""
+    modules = {}
+    of_worker = types.SimpleNamespace(modules=modules, executable=str(tmp_path / "python"))
+    monkeypatch.setattr("durable_queue.blocking._loaded_files.sys", of_worker)
+
+    def load(name, path, at=LONG_AGO):
+        (file := tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("old")
+        os.utime(file, (at, at))
+        modules[name] = types.ModuleType(name)
+        modules[name].__file__ = str(file)
+        return file
+
+    load.sys = of_worker
+    return load
+
+
+def watch(since=LONG_AGO + 1):
+    return LoadedFiles(Path("/no/such/program"), since)
+
+
+def replace_with_same_size_and_time(file):
+    (new := file.with_name("new")).write_text("new")
+    os.utime(new, (LONG_AGO, LONG_AGO))
+    new.replace(file)
+
+
+@pytest.mark.parametrize(
+    "change", [lambda file: file.write_text("new"), Path.unlink, replace_with_same_size_and_time]
+)
+def test_a_change_is_told_once(load, change):
+    """S13.21."""
+    file, files = load("tool.part", "tool/part.py"), watch()
+    assert (files.have_changed(), files.changed_at) == (False, -math.inf)
+    change(file)
+    assert [files.have_changed(), files.have_changed()] == [True, False]
+    assert files.changed_at > -math.inf
+
+
+def test_a_further_hard_link_is_no_change(load):
+    """S13.21: uv makes one for each environment."""
+    file, files = load("tool", "tool.py"), watch()
+    file.with_name("link").hardlink_to(file)
+    assert not files.have_changed()
+
+
+def test_one_file_stands_for_an_installed_package(load):
+    """S13.21: a namespace has no file, and each package in it is installed by itself."""
+    first = [
+        load("one", "site-packages/one/__init__.py"),
+        load("space.two", "site-packages/space/two/__init__.py"),
+    ]
+    other, files = load("one.part", "site-packages/one/part.py"), watch()
+    other.unlink()
+    assert not files.have_changed()
+    for file in first:
+        file.unlink()
+        assert files.have_changed()
+
+
+def test_another_package_counts_only_for_a_worker_that_restarts(load, tmp_path):
+    """S13.21: an installer may still be at work on a package that the new code needs."""
+    load("one", "site-packages/one.py")
+    files = watch()
+    (tmp_path / "site-packages" / "two").mkdir()
+    os.utime(tmp_path / "site-packages", (LONG_AGO, LONG_AGO))
+    assert not files.have_changed()
+    files.watch_installers()
+    assert not files.have_changed()
+    (tmp_path / "site-packages" / "three").mkdir()
+    assert files.have_changed()
+
+
+@pytest.mark.parametrize(
+    ("written_at", "since", "has_changed"),
+    [
+        (LONG_AGO + 2, LONG_AGO + 1, True),
+        (LONG_AGO + 2, math.inf, False),
+        (time.time() + 1e6, LONG_AGO, False),
+    ],
+    ids=["after the launch", "after three restarts", "by a clock that is ahead"],
+)
+def test_a_file_that_was_written_before_the_first_look(load, written_at, since, has_changed):
+    """S13.21."""
+    load("tool", "tool.py", written_at)
+    assert watch(since).have_changed() == has_changed
+
+
+def test_a_module_that_a_task_imports_is_watched_from_then_on(load):
+    """S13.21: it was edited after the launch, but before it was read."""
+    files = watch()
+    file = load("late", "late.py", LONG_AGO + 2)
+    assert not files.have_changed()
+    file.unlink()
+    assert files.have_changed()
+
+
+def test_a_frozen_tool_is_watched_by_its_executable_alone(load, tmp_path):
+    """S13.21."""
+    load.sys.frozen = True
+    load("unpacked", "unpacked.py", LONG_AGO + 2)
+    files = watch()
+    assert not files.have_changed()
+    (tmp_path / "python").touch()
+    assert files.have_changed()
+
+
+def test_odd_modules_are_left_alone(load):
+    """S13.21."""
+
+    class Lazy(types.ModuleType):
+        def __getattribute__(self, name):
+            raise AssertionError("this would load the module")
+
+    load.sys.modules |= {"lazy": Lazy("lazy"), "blocked": None, "object": object(), "os": os}
+    assert not watch().have_changed()
+
+
+@pytest.mark.parametrize(
+    ("words", "is_added"),
+    [
+        (["-m", "json.tool", "work"], True),
+        (["-u", "-X", "utf8", "-m", "json"], True),
+        (["-m", "only_in_the_current_folder"], False),
+        (["tool.py", "-m", "json"], False),
+        (["-c", "pass", "-m", "json"], False),
+        (["-m"], False),
+    ],
+)
+def test_the_option_for_a_safe_path(words, is_added, tmp_path, monkeypatch):
+    """S13.24."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*filter(os.path.isabs, sys.path)])
+    (tmp_path / "only_in_the_current_folder.py").touch()
+    importlib.invalidate_caches()
+    assert with_safe_path([sys.executable, *words]) == [sys.executable, *["-P"] * is_added, *words]
+    assert with_safe_path(["another-program", *words]) == ["another-program", *words]
+    for entry in ("", ".", str(tmp_path)):
+        monkeypatch.setattr(sys, "path", [entry])
+        assert with_safe_path([sys.executable, *words]) == [sys.executable, *words]
+
+
+@needs_symlinks
+def test_environments_differ_although_their_pythons_lead_to_one_file(tmp_path):
+    """S13.25."""
+    for name in ("one", "two"):
+        (tmp_path / name / "bin").mkdir(parents=True)
+        (tmp_path / name / "pyvenv.cfg").touch()
+        (tmp_path / name / "bin" / "python").symlink_to(sys.executable)
+    (tmp_path / "current").symlink_to("two")
+    programs = ["one/bin/python", "one/bin/tool", "two/bin/python", "current/bin/python", "frozen"]
+    assert [Path(environment_of(tmp_path / one)).name for one in programs] == [
+        "one",
+        "one",
+        "two",
+        "two",
+        "frozen",
+    ]

@@ -1,0 +1,107 @@
+"""A command-line tool that tests edit while its worker runs, and a stand-in for such a worker's duty."""
+
+import asyncio
+import sys
+from contextlib import nullcontext
+from typing import NamedTuple
+
+from durable_queue import task
+from durable_queue._engine.lifecycle.until_done import Duty
+
+SOURCE = """
+import os, subprocess, sys, time
+from pathlib import Path
+from durable_queue import BlockingQueue, task
+from durable_queue.blocking import _background
+
+HERE = Path(__file__).parent
+VERSION, OPTIONS, TASKS = {version}, {{}}, []
+_background.REST_SECONDS = 0.05
+
+@task(type="job")
+def job(name: str, then: str = "") -> None:
+    with (HERE / "runs").open("a") as runs:
+        runs.write(f"{{name}} {{VERSION}} {{os.getpid()}}\\n")
+    while (HERE / f"stay-{{name}}").exists():
+        time.sleep(0.005)
+    exec(then)
+
+def call(*words):
+    subprocess.run([sys.executable, __file__, *words], check=True)
+
+def main():
+    with BlockingQueue(HERE / "queue.db", tasks=[job, *TASKS], max_concurrent_tasks=2, start=False) as queue:
+        if sys.argv[1] == "work":
+            queue.work_until_done(**OPTIONS)
+        elif sys.argv[1] == "stop":
+            print("stopped", queue.stop_worker())
+        else:
+            queue.enqueue(job.bind(sys.argv[2]))
+            queue.ensure_worker([sys.executable, __file__, "work"])
+
+{lines}
+
+if __name__ == "__main__":
+    main()
+"""
+
+
+@task(type="job")
+def job(name: str, then: str = "") -> None:
+    """The tool's task. It runs for as long as the file ``stay-NAME`` exists, and then executes some code."""
+    raise AssertionError("only the tool runs this")
+
+
+class Run(NamedTuple):
+    name: str
+    version: int
+    pid: int
+
+
+class Tool:
+    def __init__(self, folder):
+        self.folder, self.version = folder, 0
+        self.script, self.database = folder / "tool.py", folder / "queue.db"
+        self.command = [sys.executable, self.script, "work"]
+        (folder / "runs").touch()
+
+    def edit(self, lines=""):
+        """Write the next version, with some more lines before the call of `main`."""
+        new = self.folder / "tool.new"
+        new.write_text(SOURCE.format(version=self.version + 1, lines=lines))
+        new.replace(self.script)
+        self.version += 1
+
+    def runs(self):
+        """Return the calls of `job` so far."""
+        lines = (self.folder / "runs").read_text().split("\n")[:-1]
+        return [Run(name, int(version), int(pid)) for name, version, pid in map(str.split, lines)]
+
+    def log(self):
+        return (self.folder / "queue.db.log").read_text()
+
+
+class OutdatedOnRequest(Duty):
+    """Makes `work_until_done` in this process hand over to nobody, once `is_outdated` is set."""
+
+    is_outdated = has_ended = False
+    on_duty = nullcontext
+
+    def __init__(self, monkeypatch):
+        monkeypatch.setattr("durable_queue.blocking._background.background_worker", lambda database: self)
+
+    def report(self):
+        pass
+
+    def as_seen(self, holder):
+        return holder
+
+    async def obey(self, stop):
+        await asyncio.Future()
+
+    async def must_leave(self, storage, task_ids):
+        return self.is_outdated
+
+    async def hand_over(self, stop, is_stopped):
+        await stop()
+        self.has_ended = True
