@@ -63,8 +63,9 @@ class WorkerCommand:
         """Start a detached process. Its `returncode` is set when it ends."""
         launch = attrs.asdict(self) | {"launched_at": SystemQueueClock().now().timestamp()}
         variables = {**variables, _LAUNCH: json.dumps(launch)}
+        # Otherwise a one-file build shares our unpacked folder, which is deleted when we exit.
+        variables.pop("NUITKA_ONEFILE_PARENT", None)
         if getattr(sys, "frozen", False):
-            # Otherwise a one-file build shares our unpacked folder, which is deleted when we exit.
             variables["PYINSTALLER_RESET_ENVIRONMENT"] = "1"
         folder = self.folder if os.path.isdir(self.folder) else Path(self.database).anchor  # noqa: PTH112 - "" is no folder
         process = _start_detached(

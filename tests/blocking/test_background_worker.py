@@ -59,7 +59,8 @@ class Rig(Tool):
         return self.run("first")
 
     def status_after(self, task_id):
-        return self.queue.wait(task_id, timeout=DEADLINE).status
+        # `wait` would give up if several slow starts in a row leave the queue without a consumer.
+        return until(lambda: self.queue.get_task(task_id).status, lambda status: status.is_terminal)
 
     def wait_until_stopping(self):
         until(lambda: (holder := self.queue.consumer()) and holder.is_stopping)

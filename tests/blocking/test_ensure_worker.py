@@ -142,10 +142,10 @@ def test_one_successor_waits_behind_a_stopping_worker(queue, make_queue, monkeyp
 def test_the_worker_of_a_frozen_program_unpacks_itself_anew(queue, monkeypatch):
     """S13.20."""
     monkeypatch.setattr(sys, "frozen", True, raising=False)
-    with pytest.raises(DurableQueueError, match=r"ends with:\n1$"):
-        queue.ensure_worker(
-            [sys.executable, "-c", "import os; print(os.getenv('PYINSTALLER_RESET_ENVIRONMENT'))"]
-        )
+    monkeypatch.setenv("NUITKA_ONEFILE_PARENT", "7")
+    code = "import os; print(os.getenv('PYINSTALLER_RESET_ENVIRONMENT'), os.getenv('NUITKA_ONEFILE_PARENT'))"
+    with pytest.raises(DurableQueueError, match=r"ends with:\n1 None$"):
+        queue.ensure_worker([sys.executable, "-c", code])
 
 
 def test_a_slow_worker_gets_a_warning_and_still_works(queue, monkeypatch, caplog):
