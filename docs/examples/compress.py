@@ -1,4 +1,4 @@
-"""Compress files in the background: ``python compress.py add FILE ... | status | retry ID | cancel ID``."""
+"""Compress files in the background: ``python compress.py add FILE ... | status | retry ID | cancel ID | stop``."""
 
 import argparse
 import gzip
@@ -38,6 +38,7 @@ def main() -> None:
     commands.add_parser("status")
     commands.add_parser("retry").add_argument("id")
     commands.add_parser("cancel").add_argument("id")
+    commands.add_parser("stop")
     commands.add_parser("work")
     arguments = parser.parse_args()
 
@@ -56,6 +57,8 @@ def main() -> None:
         elif arguments.command == "cancel":
             if not queue.cancel(find(queue, arguments.id)):
                 sys.exit("the task has ended already")
+        elif arguments.command == "stop":
+            print("stopped" if queue.stop_worker(grace=5) else "no worker is running")
         else:
             with stop_on_signals(queue, grace=5):
                 queue.work_until_done()

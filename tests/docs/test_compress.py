@@ -11,6 +11,7 @@ from durable_queue import BlockingQueue
 from tests.docs.pages import ROOT
 from tests.docs.quiet import twice_without_warnings
 from tests.helpers.platforms import needs_linux
+from tests.helpers.support import Work
 from tests.helpers.waiting import until
 
 pytestmark = [pytest.mark.slow, needs_linux]
@@ -19,7 +20,7 @@ PROGRAM = [sys.executable, ROOT / "docs" / "examples" / "compress.py"]
 
 
 @twice_without_warnings("compress.py", expected=[".*FileNotFoundError.*"])
-def test_add_status_cancel_and_retry(tmp_path, monkeypatch):
+def test_add_status_cancel_stop_and_retry(tmp_path, monkeypatch):
     def call(*arguments):
         output = subprocess.check_output([*PROGRAM, *arguments], cwd=tmp_path, text=True, timeout=60)
         return [line.strip() for line in output.splitlines()]
@@ -37,6 +38,13 @@ def test_add_status_cancel_and_retry(tmp_path, monkeypatch):
         assert failed.startswith(f"{missing} a Failed [Errno 2]")
         assert running == f"{pipe} pipe Running"
         until(lambda: queue.consumer() is None)
+
+        assert call("stop") == ["no worker is running"]
+        later = queue.enqueue(Work(1), delay=3600)
+        call("add")
+        assert (call("stop"), queue.consumer()) == (["stopped"], None)
+        queue.cancel(later)
+        queue.delete(later)
 
         (tmp_path / "a").write_text("text")
         call("retry", missing)
