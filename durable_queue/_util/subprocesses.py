@@ -82,7 +82,7 @@ def has_lock_file(name: str) -> bool:
     """Return whether there is a lock file with this name. This is here so that other tasks load no further module."""
     with suppress(OSError):
         prefix = lock_prefix(name)
-        return sys.platform != "win32" and any(prefix.parent.glob(f"{prefix.name}-*"))
+        return any(path.name.startswith(prefix.name) for path in prefix.parent.iterdir())
     return False
 
 

@@ -26,10 +26,11 @@ class ToolFolder:
     def running(self):
         """Return the ids of the processes that have begun and have not ended."""
         found = []
-        for word, pid in self._lines():
-            with suppress(psutil.NoSuchProcess):
-                if word == "began" and psutil.Process(int(pid)).status() != psutil.STATUS_ZOMBIE:
-                    found.append(int(pid))
+        for pid in {int(pid) for _, pid in self._lines()}:
+            # Windows soon gives an id to another process. A zombie has no arguments.
+            with suppress(psutil.Error):
+                if str(self.path) in psutil.Process(pid).cmdline():
+                    found.append(pid)
         return found
 
     def go(self, status=0):

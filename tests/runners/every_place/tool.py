@@ -43,7 +43,9 @@ if manner == "parent":
     import subprocess
 
     command = [sys.executable, "-S", __file__, folder, "child"]
-    subprocess.Popen(command, stdout=subprocess.PIPE).stdout.readline()
+    # Under Wine the console keeps this program's output open for as long as any process uses that console.
+    flags = getattr(subprocess, "DETACHED_PROCESS", 0)
+    subprocess.Popen(command, stdout=subprocess.PIPE, creationflags=flags).stdout.readline()
 print("ready", flush=True)
 wait_for("never" if manner == "child" else "go")
 with open("go") as go:
