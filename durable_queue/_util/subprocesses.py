@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
+from typing import Any
 
 if sys.platform == "win32":
 
@@ -53,6 +56,13 @@ def poll_uncounted(poll: Callable[[], int | None], *, only_success: bool = False
     if status == 0 or (status is not None and not only_success):
         _uncounted = _usage_of_children(), before
     return status
+
+
+def unfinished_subprocesses() -> list[subprocess.Popen[Any]]:
+    """Return each `Popen` that has no exit status yet. This is slow, because only the garbage collector knows them."""
+    found = gc.get_referrers(subprocess.Popen)
+    # One that is just being made has no such attribute.
+    return [one for one in found if type(one) is subprocess.Popen and getattr(one, "returncode", 0) is None]
 
 
 def has_running_subprocess(threads: Collection[int]) -> bool:

@@ -403,7 +403,7 @@ class Attempt:
         # An uncached call may also have sent a mail, so only Ctrl+C has it repeated.
         if is_cached or interruptions.is_ctrl_c:
             return True
-        if interruptions.is_signal_recent:
+        if interruptions.seems_to_have_hit_subprocess:
             task_type.notices.warn(KEPT_AFTER_SIGTERM)
         return False
 

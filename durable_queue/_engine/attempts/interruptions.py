@@ -9,13 +9,13 @@ import asyncio
 import signal
 import sys
 from collections.abc import Awaitable, Callable
-from subprocess import CalledProcessError
+from subprocess import CalledProcessError, Popen
 from typing import Any
 
 import attrs
 
 from durable_queue._caching.files import paths_in
-from durable_queue._util.subprocesses import ended_subprocesses
+from durable_queue._util.subprocesses import ended_subprocesses, unfinished_subprocesses
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import TaskTimeoutError
 from durable_queue.outcomes import Failed, Interrupted, Outcome
@@ -44,22 +44,30 @@ class Interruptions:
         self.is_signalled = False
         self.is_ctrl_c = False
         self._signalled_at = 0.0
+        self._running_at_signal: list[Popen[Any]] = []
         self.ask_main_thread: Callable[[], Awaitable[None]] | None = None
 
     def notice_signal(self, *, is_ctrl_c: bool) -> None:
         """Note that a signal is about to stop the queue."""
         self.is_ctrl_c |= is_ctrl_c
+        self._running_at_signal = [] if is_ctrl_c else unfinished_subprocesses()
         self._signalled_at = SystemQueueClock().monotonic()
         self.is_signalled = True
 
     @property
-    def is_signal_recent(self) -> bool:
-        """Whether the last signal has come only a moment ago, in real time."""
-        return SystemQueueClock().monotonic() - self._signalled_at < RECENT_SECONDS
+    def seems_to_have_hit_subprocess(self) -> bool:
+        """Whether the last signal has come only a moment ago, and nothing shows that it has spared the subprocesses.
+
+        A subprocess that it has ended is often gone before the queue hears of the signal. One that it has spared is
+        still there, and later exits with 0.
+        """
+        statuses = {one.returncode for one in self._running_at_signal} - {None}
+        return statuses != {0} and SystemQueueClock().monotonic() - self._signalled_at < RECENT_SECONDS
 
     def forget_signal(self) -> None:
         """Note that the queue is started again."""
         self.is_signalled = self.is_ctrl_c = False
+        self._running_at_signal = []
 
     def notice_ctrl_c(self) -> None:
         """Note whether the caller, who stops the queue, is reacting to Ctrl+C."""

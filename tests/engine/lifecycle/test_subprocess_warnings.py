@@ -84,6 +84,27 @@ def test_a_path_that_is_returned_just_after_sigterm_gets_a_warning(caplog, monke
 
 
 @needs_posix
+@pytest.mark.parametrize("is_spared", [True, False])
+def test_a_subprocess_that_succeeds_after_sigterm_gets_no_warning(caplog, monkeypatch, is_spared):
+    """S34.6: Docker signals only the service itself, whose subprocess then finishes within the grace."""
+    monkeypatch.setattr(interruptions, "RECENT_SECONDS", math.inf)
+
+    @task
+    def convert() -> Path:
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
+            engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=False)
+            if not is_spared:
+                child.terminate()
+                child.wait()
+        return Path("film")
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
+        assert_task(queue.wait(queue.enqueue(convert.bind())), "completed")
+
+    assert len(caplog.messages) == (0 if is_spared else 1)
+
+
+@needs_posix
 def test_a_program_from_popen_does_not_hide_another_subprocess():
     """S34.6: after Ctrl+C the call is still repeated."""
     calls = []
