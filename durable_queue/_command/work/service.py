@@ -34,8 +34,8 @@ _BUFFER = 100_000
 """How many events may wait for the log; one transaction can end a whole graph."""
 
 _THREAD_IS_LEFT = (
-    "; its handler has not returned, and any subprocess that it has started without context.popen goes on after "
-    "this process exits, also beside the next attempt"
+    "; its handler has not returned, and any subprocess that it has started goes on after this process exits, "
+    "also beside the next attempt, unless it was started with context.popen"
 )
 
 
