@@ -40,6 +40,7 @@ def test_add_status_cancel_stop_and_retry(tmp_path, monkeypatch):
         until(lambda: queue.consumer() is None)
 
         assert call("stop") == ["no worker is running"]
+        queue.register(Work, print)
         later = queue.enqueue(Work(1), delay=3600)
         call("add")
         assert (call("stop"), queue.consumer()) == (["stopped"], None)
