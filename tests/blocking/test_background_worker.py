@@ -215,11 +215,14 @@ def test_a_second_stop_with_a_grace_ends_a_function_that_does_not_listen(tool):
     assert tool.status_after(running) == "completed"
 
 
-def test_an_add_during_a_stop_gets_a_new_worker(tool):
+def test_an_add_during_a_stop_gets_a_new_worker(tool, make_queue):
     """S13.20, S13.22: `stop_worker` does not wait for that one."""
     tool.begin("running")
+    # This caller misses the moment between the two workers.
+    caller = make_queue(tool.database)
+    caller.consumer = lambda: until(tool.queue.consumer)
     with ThreadPoolExecutor() as pool:
-        stopping = pool.submit(tool.queue.stop_worker)
+        stopping = pool.submit(caller.stop_worker)
         tool.wait_until_stopping()
         (tool.folder / "stay-new").touch()
         tool.add("new")

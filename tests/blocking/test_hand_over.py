@@ -201,3 +201,13 @@ def test_no_task_begins_after_a_stop(make_story):
     # The successor of these stories does not take the lock, so nobody is there once the old worker has let go.
     assert answers == sorted(answers, reverse=True)
     assert answers.count(False) <= 2
+
+
+def test_a_worker_that_is_not_outdated_sees_a_stop_before_its_next_claim(make_story, monkeypatch):
+    """S13.22: also between two looks for requests."""
+    monkeypatch.setattr(_background, "_STOP_POLL_SECONDS", DEADLINE)
+    story = make_story()
+    story.add()
+    story.add()
+    story.work(story.stop)
+    assert story.runs == [(1, 1)]
