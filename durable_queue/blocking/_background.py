@@ -21,8 +21,8 @@ import asyncio
 import logging
 import math
 import os
-from collections.abc import Awaitable, Callable, Collection
-from contextlib import AbstractContextManager, ExitStack
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta
 from functools import cache
 from pathlib import Path
@@ -35,8 +35,10 @@ from durable_queue.blocking._worker_command import WorkerCommand, current_folder
 from durable_queue.blocking._worker_log import WorkerLog
 from durable_queue.blocking._worker_state import WorkerFacts, WorkerState
 from durable_queue.clock import SystemQueueClock
+from durable_queue.errors import QueueStateError
 from durable_queue.health import Consumer
 from durable_queue.storage import QueueStorage
+from durable_queue.tasks import StoredTask
 
 logger = logging.getLogger("durable_queue")
 
@@ -46,8 +48,11 @@ REST_SECONDS = 1.0
 MAX_REST_WAIT_SECONDS = 60.0
 """For how long a stopped worker waits for that rest. Another program may rewrite a file all the time."""
 
+MAX_START_SECONDS = 30.0
+"""For how long a worker waits for a successor that lives. That one may be waiting for a lock that this process has."""
+
 MAX_IDLE_RESTARTS = 3
-"""How many workers in a row may be outdated from their start. A tool may write a module each time that it starts."""
+"""How many restarts in a row may each cause the next. A tool may write a module each time that it starts."""
 
 _STOP_POLL_SECONDS = 0.25
 
@@ -67,18 +72,28 @@ class BackgroundWorker(Duty):
     def __init__(self, command: WorkerCommand) -> None:
         self._command, self._database = command, Path(command.database)
         self._state, self._log = WorkerState(self._database), WorkerLog(self._database)
-        self._facts = WorkerFacts(str(command.program), command.last_stop)
+        self._facts = WorkerFacts(str(command.program), command.script, command.last_stop)
         # A copy, because tasks may set variables.
         self._variables = dict(os.environ)
         self._clock = SystemQueueClock()
         since = command.launched_at if command.idle_restarts < MAX_IDLE_RESTARTS else math.inf
         self._files = LoadedFiles(command.program, since)
-        self._was_ever_current = self._has_ended = self._has_warned_of_check = False
+        self._idle_restarts = command.idle_restarts
+        self._was_current = self._has_ended = self._has_left = self._has_warned_of_check = False
         self._tried_at: datetime | None = None
 
-    def on_duty(self) -> AbstractContextManager[None]:
-        """Return a context in which other processes know this one as a background worker."""
-        return self._state.publishing(self._facts)
+    @contextmanager
+    def on_duty(self) -> Iterator[None]:
+        """Be known to other processes as a background worker during one call of `work_until_done`."""
+        if self._has_left:
+            # A program that calls it in a loop would otherwise stay for ever, beside each of its successors.
+            raise QueueStateError(
+                "this worker has been stopped or replaced, so its program should exit; to stay for schedules, call "
+                "work_until_done(schedules=True) once, in place of a loop"
+            )
+        with self._state.publishing(self._facts):
+            yield
+        self._has_left = self._has_ended
 
     def report(self) -> None:
         """Promise that a worker will look at the tasks, unless this one is dismissed."""
@@ -104,7 +119,7 @@ class BackgroundWorker(Duty):
     async def must_leave(self, storage: QueueStorage, task_ids: Collection[str]) -> bool:
         if self.has_ended or self._is_outdated():
             return True
-        self._was_ever_current = True
+        self._was_current = True
         if self._tried_at is None:
             return False
         tasks = await storage.get_many(task_ids) if task_ids else {}
@@ -123,13 +138,20 @@ class BackgroundWorker(Duty):
             self._has_warned_of_check = True
             return False
 
-    async def hand_over(self, stop: Callable[[], Awaitable[object]], is_stopped: Callable[[], bool]) -> None:
+    async def hand_over(
+        self,
+        running: Sequence[StoredTask],
+        stop: Callable[[], Awaitable[object]],
+        is_stopped: Callable[[], bool],
+    ) -> None:
         async def pause() -> None:
             await asyncio.sleep(LOCK_POLL_SECONDS)
             if is_stopped():
                 raise _CalledOffError
 
-        self._log.write("the tool has changed; the worker lets its running tasks end, and starts again")
+        names = ", ".join(f"{task.id!r} ({task.type})" for task in running)
+        condition = f" once these tasks have ended: {names}" if running else ""
+        self._log.write(f"the tool has changed; the worker starts again{condition}")
         try:
             with ExitStack() as stack:
                 turn = self._state.turn()
@@ -137,18 +159,21 @@ class BackgroundWorker(Duty):
                     await pause()
                 stack.callback(turn.release)
                 await self._stop_and_rest(stop, pause)
-                self._tried_at = self._clock.now()
                 failure = await self._start_successor(pause)
         except _CalledOffError:
             return
         except OSError as error:
-            failure = f"cannot be started: {error}"
-        self._has_ended |= failure is None
-        if failure is not None:
-            self._log.move_to_end()
-            logger.warning(
-                "the worker goes on with the old code, because its command %s", failure, extra=_NO_TASK
-            )
+            failure, self._tried_at = f"cannot be started: {error}", self._clock.now()
+        if failure is None:
+            self._has_ended = True
+            return
+        self._log.move_to_end()
+        logger.warning(
+            "the worker goes on with the old code, because its command %s", failure, extra=_NO_TASK
+        )
+        if self._idle_restarts >= MAX_IDLE_RESTARTS:
+            # Forget the changes during this try, which the failing command itself may have made.
+            self._is_outdated()
 
     async def _stop_and_rest(
         self, stop: Callable[[], Awaitable[object]], pause: Callable[[], Awaitable[None]]
@@ -168,12 +193,15 @@ class BackgroundWorker(Duty):
             await pause()
 
     async def _start_successor(self, pause: Callable[[], Awaitable[None]]) -> str | None:
-        """Return None once a successor has begun, or else what has become of the command."""
-        idle_restarts = 0 if self._was_ever_current else self._command.idle_restarts + 1
-        reports = self._state.reports()
+        """Return None once a successor has taken over, or else what has become of the command."""
+        self._tried_at = self._clock.now()
+        self._idle_restarts = 0 if self._was_current else self._idle_restarts + 1
+        self._was_current = False
+        command = attrs.evolve(self._command, idle_restarts=self._idle_restarts)
+        reports, give_up_at = self._state.reports(), self._clock.monotonic() + MAX_START_SECONDS
         with self._log.open() as output:
-            process = attrs.evolve(self._command, idle_restarts=idle_restarts).start(self._variables, output)
-        while True:
+            process = command.start(self._variables, output)
+        while self._clock.monotonic() < give_up_at:
             await pause()
             # Read first, because the process may work and end during the look.
             status = process.returncode
@@ -181,6 +209,14 @@ class BackgroundWorker(Duty):
                 return None
             if status is not None:
                 return f"has ended with status {status} before it had begun to work; see {self._log}"
+        logger.warning(
+            "the new worker has not begun work_until_done within %.0f s; this one leaves the tasks to it",
+            MAX_START_SECONDS,
+            extra=_NO_TASK,
+        )
+        # Report for the slow worker, or each waiting caller would start another one.
+        self.report()
+        return None
 
 
 class _CalledOffError(Exception):

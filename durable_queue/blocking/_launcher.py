@@ -20,11 +20,11 @@ from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, is_lea
 from durable_queue.blocking._worker_command import (
     WorkerCommand,
     current_folder,
-    environment_of,
+    installation_of,
     with_safe_path,
 )
 from durable_queue.blocking._worker_log import WorkerLog
-from durable_queue.blocking._worker_state import WorkerState
+from durable_queue.blocking._worker_state import WorkerFacts, WorkerState
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError, QueueInUseError
 from durable_queue.health import Consumer
@@ -90,7 +90,7 @@ class Launch:
         holder = self._state.as_seen(self._find_holder())
         facts = self._state.facts_of(holder)
         if facts and not self._state.is_dismissed(holder):
-            self._warn_if_elsewhere(Path(facts.program))
+            self._warn_if_elsewhere(facts)
         # A task may call the tool. Its worker then sees to a successor itself, unless it is meant to stop.
         if runs_tasks(holder) or (facts and str(self._database) in _started_for()):
             return
@@ -112,8 +112,9 @@ class Launch:
         finally:
             turn.release()
 
-    def _warn_if_elsewhere(self, program: Path) -> None:
-        if (theirs := environment_of(program)) != (ours := environment_of(self._command.program)):
+    def _warn_if_elsewhere(self, facts: WorkerFacts) -> None:
+        theirs = installation_of(facts.program, facts.script)
+        if theirs != (ours := installation_of(str(self._command.program), self._command.script)):
             logger.warning(
                 "the running worker belongs to another installation, %s, so it runs the tasks with that code and not "
                 "with that of %s; call stop_worker and then ensure_worker to replace it",

@@ -59,6 +59,16 @@ class WorkerCommand:
         """The file that the command runs."""
         return Path(self.folder, shutil.which(self.words[0]) or self.words[0])
 
+    @property
+    def script(self) -> str:
+        """The path of the script or the name of the module that Python is to run; empty for any other program."""
+        match _target_of(self.words):
+            case [path]:
+                return str(Path(self.folder, path))
+            case ["-m", module]:
+                return module
+        return ""
+
     def start(self, variables: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         """Start a detached process. Its `returncode` is set when it ends."""
         launch = attrs.asdict(self) | {"launched_at": SystemQueueClock().now().timestamp()}
@@ -96,14 +106,17 @@ def _start_detached(start: Callable[..., subprocess.Popen[Any]]) -> subprocess.P
     return start(start_new_session=True)
 
 
-def environment_of(program: Path) -> str:
-    """Return the virtual environment of a program, or else the program itself.
+def installation_of(program: str, script: str) -> str:
+    """Name the copy of a tool that a command runs: the environment of its program, and its script.
 
-    So a frozen tool counts by its executable. Its `sys.prefix` would not do, because a one-file build has a new one at
-    each start.
+    A program outside a virtual environment counts by its own path, and so does a frozen tool. Its `sys.prefix` would
+    not do, because a one-file build has a new one at each start.
     """
-    above = program.parent.parent
-    return os.path.realpath(above if os.path.exists(above / "pyvenv.cfg") else program)  # noqa: PTH110 - never raises
+    above = Path(program).parent.parent
+    environment = os.path.realpath(above if os.path.exists(above / "pyvenv.cfg") else program)  # noqa: PTH110 - never raises
+    if not script:
+        return environment
+    return f"{os.path.realpath(script) if Path(script).is_absolute() else script} in {environment}"
 
 
 def current_folder() -> str:
@@ -118,30 +131,35 @@ def with_safe_path(words: Sequence[str]) -> list[str]:
 
     Without that option, a ``random.py`` of the user would take the place of the standard module in the worker.
     """
-    module = _module_of(words)
-    if module is None or any(_is_current_folder(entry) for entry in sys.path):
-        return list(words)
-    package = module.partition(".")[0]
-    # If the caller cannot import the package, the command means the one in the current folder.
-    is_found = package in sys.modules or importlib.util.find_spec(package) is not None
-    return [words[0], "-P", *words[1:]] if is_found else list(words)
+    match _target_of(words):
+        case ["-m", module] if _is_own_python(words[0]) and not any(map(_is_current_folder, sys.path)):
+            package = module.partition(".")[0]
+            # If the caller cannot import the package, the command means the one in the current folder.
+            if package and (package in sys.modules or importlib.util.find_spec(package)):
+                return [words[0], "-P", *words[1:]]
+    return list(words)
 
 
-def _module_of(words: Sequence[str]) -> str | None:
-    """Return the module that a command runs with the caller's own Python, or None."""
-    program, own = Path(shutil.which(words[0]) or words[0]), Path(sys.executable or "")
-    is_own = program == own or (program.parent == own.parent and program.name.startswith("python"))
-    if not is_own or getattr(sys, "frozen", False):
-        return None
+def _is_own_python(word: str) -> bool:
+    program, own = Path(shutil.which(word) or word), Path(sys.executable or "")
+    return program.parent == own.parent and not getattr(sys, "frozen", False)
+
+
+def _target_of(words: Sequence[str]) -> Sequence[str]:
+    """Return what a command of Python runs: ``-m`` and a module, or a script. Return nothing for other commands."""
+    if not Path(words[0]).name.lower().startswith(("python", "pypy")):
+        return []
     arguments = iter(words[1:])
     for word in arguments:
         if word == "-m":
-            return next(arguments, None)
+            return [word, next(arguments, "")]
+        if word == "-c":
+            break
         if word in ("-W", "-X"):
             next(arguments, None)
-        elif word == "-c" or not word.startswith("-"):
-            break
-    return None
+        elif not word.startswith("-"):
+            return [word]
+    return []
 
 
 def _is_current_folder(entry: str) -> bool:

@@ -50,10 +50,12 @@ class WorkerFacts(NamedTuple):
 
     Attributes:
         program: the file that its command runs.
+        script: the `WorkerCommand.script` of that command.
         last_stop: the id of the last stop request before its launch.
     """
 
     program: str
+    script: str
     last_stop: str
 
 
@@ -105,7 +107,7 @@ class WorkerState:
     def facts_of(self, holder: Consumer | None) -> WorkerFacts | None:
         """Return the facts of the holder of the consumer lock. Return None if it has none, or has just gone."""
         noted = None if holder is None else FileConsumerLock(str(self._database)).worker_in_note(holder)
-        return None if noted is None else WorkerFacts(noted["program"], noted["last_stop"])
+        return None if noted is None else WorkerFacts(*(noted[name] for name in WorkerFacts._fields))
 
     def is_dismissed(self, holder: Consumer | None) -> bool:
         """Whether the holder of the consumer lock is a worker that has to stop."""

@@ -97,7 +97,7 @@ def test_after_an_edit_new_tasks_wait_for_the_running_ones_and_get_the_new_code(
     assert [tool.status_after(one) for one in [running, *new]] == ["completed"] * 4
     assert sorted(run[:2] for run in tool.runs()) == [("during", 2), ("new", 2), ("running", 1)]
     assert (tool.queue.result(new[0]), tool.queue.get_task(running).attempts) == (2, 1)
-    assert re.fullmatch(TIME + "the tool has changed; .* starts again\n", tool.log())
+    assert re.fullmatch(TIME + rf"the tool has changed; .* ended: '{running}' \(job\)\n", tool.log())
     assert caplog.messages == []
 
 
@@ -143,6 +143,32 @@ def test_the_old_code_finishes_its_backlog_without_further_tries(tool):
     tool.end("running")
     assert [tool.status_after(one) for one in backlog] == ["completed"] * 5
     assert tool.log().count("goes on with the old code") == 1
+
+
+def test_a_command_that_writes_a_module_and_then_fails_is_given_up(tool):
+    """S13.21."""
+    (tool.folder / "generated.py").touch()
+    tool.edit("import generated")
+    tool.stay()
+    tool.edit("(HERE / 'generated.py').write_text('')\nsys.exit(1)")
+    assert tool.run("second").version == 2
+
+
+def test_a_worker_makes_way_for_a_successor_that_waits_for_its_end(tool):
+    """S13.21: as under a lock of the tool's own."""
+    tool.edit("_background.MAX_START_SECONDS = 0\nimport atexit; atexit.register((HERE / 'ended').touch)")
+    tool.stay()
+    tool.edit("while not (HERE / 'ended').exists(): time.sleep(0.01)")
+    assert tool.run("second").version == 3
+    assert "this one leaves the tasks to it" in tool.log()
+
+
+def test_a_loop_around_the_work_ends_with_the_duty(tool):
+    """S13.21, S13.22."""
+    tool.edit("while True: main(); time.sleep(0.05)")
+    tool.stay()
+    tool.queue.stop_worker()
+    until(lambda: "QueueStateError: this worker has been stopped or replaced" in tool.log())
 
 
 def test_a_running_task_may_call_the_tool_during_a_restart(tool):
@@ -356,7 +382,7 @@ def test_a_worker_under_m_runs_no_file_of_the_users_folder(tool, monkeypatch):
 
 
 @needs_symlinks
-def test_a_worker_of_another_environment_gets_a_warning(tool, caplog):
+def test_a_worker_of_another_environment_or_script_gets_a_warning(tool, caplog):
     """S13.25: only the first command is ever started."""
     tool.stay()
     (other := tool.folder / "other").mkdir()
@@ -364,5 +390,9 @@ def test_a_worker_of_another_environment_gets_a_warning(tool, caplog):
     tool.queue.ensure_worker([Path(sys.executable).with_name("python3"), tool.script, "work"])
     assert caplog.messages == []
     tool.queue.ensure_worker([other / "bin" / "python", tool.script, "work"])
-    [message] = caplog.messages
-    assert re.search(f"another installation.*{other}; call stop_worker", message)
+    tool.queue.ensure_worker([sys.executable, "-u", other / "tool.py", "work"])
+    tool.queue.ensure_worker([sys.executable, "-m", "packaged", "work"])
+    pattern = rf"another installation, {tool.script} in .* that of (\S+) in (.*); call stop_worker"
+    named = [re.search(pattern, message).groups() for message in caplog.messages]
+    assert named[0] == (str(tool.script), str(other))
+    assert [script for script, _ in named[1:]] == [str(other / "tool.py"), "packaged"]

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue.blocking._loaded_files import LoadedFiles
-from durable_queue.blocking._worker_command import environment_of, with_safe_path
+from durable_queue.blocking._worker_command import installation_of, with_safe_path
 from tests.helpers.platforms import needs_symlinks
 
 LONG_AGO = 1_000_000_000
@@ -170,7 +170,7 @@ def test_environments_differ_although_their_pythons_lead_to_one_file(tmp_path):
         (tmp_path / name / "bin" / "python").symlink_to(sys.executable)
     (tmp_path / "current").symlink_to("two")
     programs = ["one/bin/python", "one/bin/tool", "two/bin/python", "current/bin/python", "frozen"]
-    assert [Path(environment_of(tmp_path / one)).name for one in programs] == [
+    assert [Path(installation_of(str(tmp_path / one), "")).name for one in programs] == [
         "one",
         "one",
         "two",

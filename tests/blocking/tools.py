@@ -102,6 +102,6 @@ class OutdatedOnRequest(Duty):
     async def must_leave(self, storage, task_ids):
         return self.is_outdated
 
-    async def hand_over(self, stop, is_stopped):
+    async def hand_over(self, running, stop, is_stopped):
         await stop()
         self.has_ended = True

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from datetime import timedelta
 from functools import partial
 
@@ -68,7 +68,12 @@ class Duty(ABC):
         """Whether the worker has to leave the tasks that it has just read, and all others, to a successor."""
 
     @abstractmethod
-    async def hand_over(self, stop: Callable[[], Awaitable[object]], is_stopped: Callable[[], bool]) -> None:
+    async def hand_over(
+        self,
+        running: Sequence[StoredTask],
+        stop: Callable[[], Awaitable[object]],
+        is_stopped: Callable[[], bool],
+    ) -> None:
         """Stop the queue and start a successor, unless somebody stops the worker first. A failure is logged."""
 
 
@@ -122,7 +127,8 @@ class UntilDone:
             report()
             await self._waits.paced(self._work())
             if self._duty and self._worker.claimer.is_vetoed and not self._is_stopped_by_others:
-                await self._duty.hand_over(self._stop, lambda: self._is_stopped_by_others)
+                running = [attempt.task for attempt in self._parts.slots.running]
+                await self._duty.hand_over(running, self._stop, lambda: self._is_stopped_by_others)
             await self._stop()
             if self._is_stopped_by_others:
                 return
