@@ -34,8 +34,8 @@ class ToolFolder:
         return found
 
     def go(self, status=0):
-        (self.path / "next").write_text(str(status))
-        (self.path / "next").replace(self.path / "go")
+        (self.path / "status").write_text(str(status))
+        (self.path / "go").touch()
 
     def release(self):
         (self.path / "release").touch()

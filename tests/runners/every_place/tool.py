@@ -1,6 +1,6 @@
 """A program for tasks to start: ``python tool.py FOLDER MANNER``. It prints "ready", and works until there is "go".
 
-It then exits with the status in that file. Its manner says what SIGTERM does: "polite" exits with 0, "deaf" ignores the
+It then exits with the number in "status". Its manner says what SIGTERM does: "polite" exits with 0, "deaf" ignores the
 signal, and "slow" exits with 0 once there is "release". "parent" is polite, and has a child that works for ever.
 """
 
@@ -48,5 +48,5 @@ if manner == "parent":
     subprocess.Popen(command, stdout=subprocess.PIPE, creationflags=flags).stdout.readline()
 print("ready", flush=True)
 wait_for("never" if manner == "child" else "go")
-with open("go") as go:
-    sys.exit(int(go.read() or 0))
+with open("status") as status:
+    sys.exit(int(status.read()))
