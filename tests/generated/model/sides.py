@@ -226,6 +226,7 @@ class Side:
         self._announced_elsewhere: list[tuple[str, str]] = []
         self._seen = 0
         self._is_orderly = True
+        self._is_outdated = False
 
     async def close(self) -> None:
         """Leave the consumer as the end of its process would, and close its storage."""
@@ -269,10 +270,26 @@ class Side:
             self.storage.clear()
             await self.queue.start()
 
+    async def become_outdated(self) -> None:
+        """S13.21: have the queue take back the next claim, and make no other until it has stopped."""
+
+        async def veto(task_ids: object) -> bool:
+            return True
+
+        engine_of(self.queue).worker.claimer.set_veto(veto)
+        self.oracle.is_paused = self._is_outdated = True
+
+    async def start_again(self) -> None:
+        """Stop and start the same queue."""
+        await self.stop()
+        await self.start(None)
+
     async def stop(self) -> None:
         """S7.5: stop with no grace, and leave no standby to take over."""
         await self.close_standby()
         await self.queue.stop(grace=timedelta(0))
+        engine_of(self.queue).worker.claimer.set_veto(None)
+        self._is_outdated = False
         self.oracle.put_back()
         self.oracle.is_paused = True
         await self.rest(is_stopped=True)
@@ -511,7 +528,7 @@ class Side:
         agree(sorted(self._at_work), sorted(self.oracle.running))
         await self._check_handlers()
         await self.secrecy.check(self.storage.inner)
-        state = RunState.PAUSED if self.oracle.is_paused else RunState.RUNNING
+        state = RunState.PAUSED if self.oracle.is_paused and not self._is_outdated else RunState.RUNNING
         agree(self.queue.run_state, RunState.IDLE if is_stopped else state)
         if self.standby is not None:
             agree((self.standby.queue.run_state, _told(self.standby.events)), (RunState.STANDBY, []))

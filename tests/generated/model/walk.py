@@ -704,6 +704,16 @@ class QueueWalk(RuleBasedStateMachine):
 
         self._each(again)
 
+    @precondition(lambda self: self._running() and not self.sides["memory"].oracle.is_paused)
+    @rule(how=st.sampled_from(("return", "raise")), is_replaced=st.booleans(), fault=faults)
+    def upgrade(self, how: str, is_replaced: bool, fault: Fault | None) -> None:
+        """S13.21: an outdated worker stores its outcomes and claims nothing. Then it or its successor goes on."""
+        self._in_turn(
+            lambda: self._each(lambda side: side.become_outdated()),
+            partial(self.finish_all, how=how, fault=fault),
+        )
+        self._each(lambda side: side.restart(None, adds_key=False) if is_replaced else side.start_again())
+
     @rule(fault=faults)
     def crash(self, fault: Fault | None) -> None:
         """S7.1, S7.2: the process ends without a word, and another one goes on."""
