@@ -18,7 +18,7 @@ from durable_queue._util.process_tree import ProcessTree, Start
 if sys.platform == "win32":
 
     class GuardedTree(ProcessTree):
-        """Has no grace, because Windows has no SIGTERM. Nothing outlasts this process, so it needs no lock either."""
+        """Is killed at once, because Windows has no SIGTERM. It cannot outlast this process, so it needs no lock."""
 
         def __init__(self, start: Start, _grace: float, _lock_name: str) -> None:
             super().__init__(start)

@@ -7,8 +7,8 @@ An outdated worker *hands over* (S13.21):
 
 1. It takes the turn of `_worker_state`, and keeps it to the end. No caller starts a second successor, and
    `stop_worker` can see that a worker is there.
-2. It stops without a grace, and waits until its files have rested. It keeps reporting, because it answers for the
-   tasks that are added meanwhile.
+2. It waits for its running tasks, and then until its files have rested. It keeps reporting, because it answers for
+   the tasks that are added meanwhile.
 3. It starts its own command, and waits for that process to report.
 
 If the successor ends without a report, this worker goes on with the old code. The cure may be in a file that the old
@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import math
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -51,8 +50,8 @@ MAX_REST_WAIT_SECONDS = 60.0
 MAX_START_SECONDS = 30.0
 """For how long a worker waits for a successor that lives. That one may be waiting for a lock that this process has."""
 
-MAX_IDLE_RESTARTS = 3
-"""How many restarts in a row may each cause the next. A tool may write a module each time that it starts."""
+MAX_NEEDLESS_RESTARTS = 3
+"""How many restarts in a row may each cause the next. A tool may write a module anew in each process."""
 
 _STOP_POLL_SECONDS = 0.25
 
@@ -76,10 +75,11 @@ class BackgroundWorker(Duty):
         # A copy, because tasks may set variables.
         self._variables = dict(os.environ)
         self._clock = SystemQueueClock()
-        since = command.launched_at if command.idle_restarts < MAX_IDLE_RESTARTS else math.inf
+        since = command.launched_at if command.suspect_restarts < MAX_NEEDLESS_RESTARTS else None
         self._files = LoadedFiles(command.program, since)
-        self._idle_restarts = command.idle_restarts
-        self._was_current = self._has_ended = self._has_left = self._has_warned_of_check = False
+        # The `LoadedFiles.changes` with which the command is known not to start.
+        self._tried_changes = self._failures_in_a_row = 0
+        self._has_ended = self._has_left = self._has_warned_of_check = False
         self._tried_at: datetime | None = None
 
     @contextmanager
@@ -117,26 +117,26 @@ class BackgroundWorker(Duty):
                 stops.append(asyncio.ensure_future(stop(request.grace)))
 
     async def must_leave(self, storage: QueueStorage, task_ids: Collection[str]) -> bool:
-        if self.has_ended or self._is_outdated():
+        self._look()
+        if self.has_ended or self._files.changes != self._tried_changes:
             return True
-        self._was_current = True
+        self._failures_in_a_row = 0
         if self._tried_at is None:
             return False
         tasks = await storage.get_many(task_ids) if task_ids else {}
         return any(self._tried_at < task.updated_at <= self._clock.now() for task in tasks.values())
 
-    def _is_outdated(self) -> bool:
+    def _look(self) -> None:
         try:
             if not current_folder():
                 # Not the database's folder, where a relative path could begin to mean one of the user's files.
                 os.chdir(self._database.anchor)
-            return self._files.have_changed()
+            self._files.look()
         except Exception:
             # The queue would take the error for a fault of the storage, and would run nothing.
             if not self._has_warned_of_check:
                 logger.exception("the worker cannot check whether the tool has changed", extra=_NO_TASK)
             self._has_warned_of_check = True
-            return False
 
     async def hand_over(
         self,
@@ -171,9 +171,11 @@ class BackgroundWorker(Duty):
         logger.warning(
             "the worker goes on with the old code, because its command %s", failure, extra=_NO_TASK
         )
-        if self._idle_restarts >= MAX_IDLE_RESTARTS:
-            # Forget the changes during this try, which the failing command itself may have made.
-            self._is_outdated()
+        self._failures_in_a_row += 1
+        if self._failures_in_a_row >= MAX_NEEDLESS_RESTARTS:
+            # Include the changes during this try, which the failing command itself may have made.
+            self._look()
+        self._tried_changes = self._files.changes
 
     async def _stop_and_rest(
         self, stop: Callable[[], Awaitable[object]], pause: Callable[[], Awaitable[None]]
@@ -186,8 +188,9 @@ class BackgroundWorker(Duty):
             await pause()
         await stopping
         give_up_at = self._clock.monotonic() + MAX_REST_WAIT_SECONDS
-        while self._is_outdated() or self._clock.monotonic() < self._files.changed_at + REST_SECONDS:
-            if self._clock.monotonic() > give_up_at:
+        while True:
+            self._look()
+            if self._clock.monotonic() >= min(self._files.changed_at + REST_SECONDS, give_up_at):
                 return
             self.report()
             await pause()
@@ -195,9 +198,8 @@ class BackgroundWorker(Duty):
     async def _start_successor(self, pause: Callable[[], Awaitable[None]]) -> str | None:
         """Return None once a successor has taken over, or else what has become of the command."""
         self._tried_at = self._clock.now()
-        self._idle_restarts = 0 if self._was_current else self._idle_restarts + 1
-        self._was_current = False
-        command = attrs.evolve(self._command, idle_restarts=self._idle_restarts)
+        restarts = 0 if self._files.has_certain_change else self._command.suspect_restarts + 1
+        command = attrs.evolve(self._command, suspect_restarts=restarts)
         reports, give_up_at = self._state.reports(), self._clock.monotonic() + MAX_START_SECONDS
         with self._log.open() as output:
             process = command.start(self._variables, output)

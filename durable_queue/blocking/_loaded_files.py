@@ -29,50 +29,51 @@ class _Stamp(NamedTuple):
 class LoadedFiles:
     """Watches the executable, the user's modules, and one file of each installed package that is loaded.
 
-    A file is first seen some time after Python has read it. So it also counts as changed if it was written between the
-    last look and its first one.
+    A file is first seen some time after Python has read it. So a file that was written between the last look and its
+    first one is *suspect*, and counts as changed too. It may also be a module that the tool has just generated.
 
     Args:
         program: the file that the worker's command runs.
-        since: the time that stands for the last look; infinite if all files that are loaded so far count as unchanged.
+        since: the time of the launch, which stands for the look before the first. With None, no file is suspect.
 
     Attributes:
-        changed_at: the monotonic time of the last look that has found a change.
+        changes: how many looks have found a change.
+        changed_at: the monotonic time of the last of them.
+        has_certain_change: whether one of them has found more than suspect files.
     """
 
-    def __init__(self, program: Path, since: float) -> None:
-        self.changed_at = -math.inf
+    def __init__(self, program: Path, since: float | None) -> None:
+        self.changes, self.changed_at, self.has_certain_change = 0, -math.inf, False
         self._clock = SystemQueueClock()
         self._looked_at = since
         self._stamps: dict[str, _Stamp | None] = {}
         self._modules: set[str] = set()
         self._folders_of_packages: set[str] = set()
         self._unseen = {str(program)} if _IS_COMPILED_BY_NUITKA else {str(program), sys.executable}
-        self._has_untold_change = self._look()
-
-    def have_changed(self) -> bool:
-        """Return whether a file has changed since the last call."""
-        has_changed, self._has_untold_change = self._look() or self._has_untold_change, False
-        return has_changed
+        self.look()
 
     def watch_installers(self) -> None:
         """From now on, count the installation or removal of any package as a change too."""
         self._unseen |= self._folders_of_packages
 
-    def _look(self) -> bool:
+    def look(self) -> None:
+        """Compare the files with what the last look has found."""
         began_at = self._clock.now().timestamp()
-        unseen, self._unseen = self._unseen.union(self._files_of_new_modules()), set()
-        before, self._stamps = self._stamps, {path: _stamp(path) for path in unseen.union(self._stamps)}
+        new, self._unseen = self._unseen.union(self._files_of_new_modules()).difference(self._stamps), set()
+        before, self._stamps = self._stamps, {path: _stamp(path) for path in self._stamps}
+        is_certain = before != self._stamps
+        self._stamps |= {path: _stamp(path) for path in new}
+        if is_certain or any(map(self._is_suspect, new)):
+            self.changes, self.changed_at = self.changes + 1, self._clock.monotonic()
+            self.has_certain_change |= is_certain
+        if self._looked_at is not None:
+            self._looked_at = began_at
+
+    def _is_suspect(self, path: str) -> bool:
+        if (stamp := self._stamps[path]) is None or self._looked_at is None:
+            return False
         # A time in the future comes from a clock that is ahead, and says nothing.
-        now = self._clock.now().timestamp()
-        has_changed = any(
-            stamp != before[path] if path in before else stamp and self._looked_at < stamp.modified_at <= now
-            for path, stamp in self._stamps.items()
-        )
-        self._looked_at = began_at
-        if has_changed:
-            self.changed_at = self._clock.monotonic()
-        return has_changed
+        return self._looked_at < stamp.modified_at <= self._clock.now().timestamp()
 
     def _files_of_new_modules(self) -> Iterator[str]:
         if getattr(sys, "frozen", False) or _IS_COMPILED_BY_NUITKA:

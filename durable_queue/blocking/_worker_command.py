@@ -32,7 +32,7 @@ class WorkerCommand:
         database: the queue's file.
         folder: where the command runs; empty if that folder was deleted.
         last_stop: the id of the last stop request before the launch.
-        idle_restarts: how many predecessors in a row were outdated from their start.
+        suspect_restarts: how many predecessors in a row have restarted only for suspect files; see `LoadedFiles`.
         launched_at: when the command was started, as a timestamp; 0 before that.
     """
 
@@ -40,7 +40,7 @@ class WorkerCommand:
     database: str
     folder: str
     last_stop: str = ""
-    idle_restarts: int = 0
+    suspect_restarts: int = 0
     launched_at: float = 0.0
 
     @classmethod
@@ -51,8 +51,8 @@ class WorkerCommand:
             return None
         # A program that a task starts is no such worker.
         del os.environ[_LAUNCH]
-        # The launcher may be a later release with more fields.
-        return cls(**{name: fields[name] for name in attrs.fields_dict(cls)})
+        # The launcher may be another release, with more or fewer fields.
+        return cls(**{name: fields[name] for name in attrs.fields_dict(cls) if name in fields})
 
     @property
     def program(self) -> Path:

@@ -107,7 +107,8 @@ class WorkerState:
     def facts_of(self, holder: Consumer | None) -> WorkerFacts | None:
         """Return the facts of the holder of the consumer lock. Return None if it has none, or has just gone."""
         noted = None if holder is None else FileConsumerLock(str(self._database)).worker_in_note(holder)
-        return None if noted is None else WorkerFacts(*(noted[name] for name in WorkerFacts._fields))
+        # The worker may be another release, with more or fewer facts.
+        return None if noted is None else WorkerFacts(*(noted.get(name, "") for name in WorkerFacts._fields))
 
     def is_dismissed(self, holder: Consumer | None) -> bool:
         """Whether the holder of the consumer lock is a worker that has to stop."""

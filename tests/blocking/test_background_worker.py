@@ -124,6 +124,14 @@ def test_a_tool_that_writes_a_module_at_each_start_still_works(tool):
     assert tool.log().count("the tool has changed") == 3
 
 
+def test_a_task_that_writes_a_module_in_each_process_causes_three_restarts(tool):
+    """S13.21: the pause lets the file system's coarse clock pass the worker's last look."""
+    generate = "time.sleep(0.05); (HERE / f'made{os.getpid()}.py').touch(); __import__(f'made{os.getpid()}')"
+    once = f"if not os.path.exists(HERE / f'made{{os.getpid()}}.py'): {generate}"
+    tool.queue.enqueue(job.bind("never"), delay=3600)
+    assert len({tool.run(str(number), once).pid for number in range(6)}) == 4
+
+
 def test_the_old_code_goes_on_while_the_new_does_not_start(tool):
     """S13.21: the cure is in a module that the old code has not loaded."""
     first = tool.stay()
@@ -185,7 +193,7 @@ def test_a_running_task_may_call_the_tool_during_a_restart(tool):
 
 def test_an_error_of_the_check_is_logged_once_and_stops_nothing(tool):
     """S13.21."""
-    tool.edit("_background.LoadedFiles.have_changed = lambda self: 1 / 0")
+    tool.edit("_background.current_folder = lambda: 1 / 0")
     tool.stay()
     tool.run("second")
     assert tool.log().count("cannot check whether the tool has changed") == 1

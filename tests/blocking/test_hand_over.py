@@ -3,6 +3,7 @@
 A launched worker reports at once, as if its process had begun, and does its work after its predecessor has returned.
 """
 
+import asyncio
 import itertools
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -194,13 +195,24 @@ def test_an_add_is_not_stranded_if_the_restart_fails(make_story):
 
 def test_no_task_begins_after_a_stop(make_story):
     """S13.22."""
-    answers = []
-    for story in each_moment(make_story, Story.stop):
+
+    def stop(story):
+        story.had_successor = bool(story.launched)
+        story.stop()
+
+    for story in each_moment(make_story, stop):
         assert story.runs == [(1, 1)]
-        answers.append(story.calls[-1].result())
-    # The successor of these stories does not take the lock, so nobody is there once the old worker has let go.
-    assert answers == sorted(answers, reverse=True)
-    assert answers.count(False) <= 2
+        # The successor of these stories does not take the lock, so it is not seen once the old worker has let go.
+        assert story.calls[-1].result() or story.had_successor
+
+
+def test_an_outdated_worker_stays_outdated_through_a_stop_of_its_queue(make_story):
+    """S13.21: the veto of one start ends with that start."""
+    story = make_story()
+    story.add()
+    [(duty, _)] = story.launched
+    story.edit()
+    assert [asyncio.run(duty.must_leave(None, [])) for _ in range(2)] == [True, True]
 
 
 def test_a_worker_that_is_not_outdated_sees_a_stop_before_its_next_claim(make_story, monkeypatch):

@@ -40,6 +40,13 @@ def watch(since=LONG_AGO + 1):
     return LoadedFiles(Path("/no/such/program"), since)
 
 
+def has_changed(files):
+    """Whether the next look finds a change."""
+    before = files.changes
+    files.look()
+    return files.changes > before
+
+
 def replace_with_same_size_and_time(file):
     (new := file.with_name("new")).write_text("new")
     os.utime(new, (LONG_AGO, LONG_AGO))
@@ -49,12 +56,12 @@ def replace_with_same_size_and_time(file):
 @pytest.mark.parametrize(
     "change", [lambda file: file.write_text("new"), Path.unlink, replace_with_same_size_and_time]
 )
-def test_a_change_is_told_once(load, change):
+def test_a_change_is_counted_once(load, change):
     """S13.21."""
     file, files = load("tool.part", "tool/part.py"), watch()
-    assert (files.have_changed(), files.changed_at) == (False, -math.inf)
+    assert (has_changed(files), files.changed_at) == (False, -math.inf)
     change(file)
-    assert [files.have_changed(), files.have_changed()] == [True, False]
+    assert [has_changed(files), has_changed(files)] == [True, False]
     assert files.changed_at > -math.inf
 
 
@@ -62,7 +69,7 @@ def test_a_further_hard_link_is_no_change(load):
     """S13.21: uv makes one for each environment."""
     file, files = load("tool", "tool.py"), watch()
     file.with_name("link").hardlink_to(file)
-    assert not files.have_changed()
+    assert not has_changed(files)
 
 
 def test_one_file_stands_for_an_installed_package(load):
@@ -73,10 +80,10 @@ def test_one_file_stands_for_an_installed_package(load):
     ]
     other, files = load("one.part", "site-packages/one/part.py"), watch()
     other.unlink()
-    assert not files.have_changed()
+    assert not has_changed(files)
     for file in first:
         file.unlink()
-        assert files.have_changed()
+        assert has_changed(files)
 
 
 def test_another_package_counts_only_for_a_worker_that_restarts(load, tmp_path):
@@ -85,35 +92,35 @@ def test_another_package_counts_only_for_a_worker_that_restarts(load, tmp_path):
     files = watch()
     (tmp_path / "site-packages" / "two").mkdir()
     os.utime(tmp_path / "site-packages", (LONG_AGO, LONG_AGO))
-    assert not files.have_changed()
+    assert not has_changed(files)
     files.watch_installers()
-    assert not files.have_changed()
+    assert not has_changed(files)
     (tmp_path / "site-packages" / "three").mkdir()
-    assert files.have_changed()
+    assert has_changed(files)
 
 
 @pytest.mark.parametrize(
-    ("written_at", "since", "has_changed"),
+    ("written_at", "since", "changes"),
     [
-        (LONG_AGO + 2, LONG_AGO + 1, True),
-        (LONG_AGO + 2, math.inf, False),
-        (time.time() + 1e6, LONG_AGO, False),
+        (LONG_AGO + 2, LONG_AGO + 1, 1),
+        (LONG_AGO + 2, None, 0),
+        (time.time() + 1e6, LONG_AGO, 0),
     ],
     ids=["after the launch", "after three restarts", "by a clock that is ahead"],
 )
-def test_a_file_that_was_written_before_the_first_look(load, written_at, since, has_changed):
+def test_a_file_that_was_written_before_the_first_look(load, written_at, since, changes):
     """S13.21."""
     load("tool", "tool.py", written_at)
-    assert watch(since).have_changed() == has_changed
+    assert watch(since).changes == changes
 
 
 def test_a_module_that_a_task_imports_is_watched_from_then_on(load):
     """S13.21: it was edited after the launch, but before it was read."""
     files = watch()
     file = load("late", "late.py", LONG_AGO + 2)
-    assert not files.have_changed()
+    assert not has_changed(files)
     file.unlink()
-    assert files.have_changed()
+    assert has_changed(files)
 
 
 def test_a_frozen_tool_is_watched_by_its_executable_alone(load, tmp_path):
@@ -121,9 +128,9 @@ def test_a_frozen_tool_is_watched_by_its_executable_alone(load, tmp_path):
     load.sys.frozen = True
     load("unpacked", "unpacked.py", LONG_AGO + 2)
     files = watch()
-    assert not files.have_changed()
+    assert not files.changes
     (tmp_path / "python").touch()
-    assert files.have_changed()
+    assert has_changed(files)
 
 
 def test_odd_modules_are_left_alone(load):
@@ -134,7 +141,7 @@ def test_odd_modules_are_left_alone(load):
             raise AssertionError("this would load the module")
 
     load.sys.modules |= {"lazy": Lazy("lazy"), "blocked": None, "object": object(), "os": os}
-    assert not watch().have_changed()
+    assert not watch().changes
 
 
 @pytest.mark.parametrize(
