@@ -438,9 +438,15 @@ REPEATED_AFTER_SIGNAL = Notice(
 
 KEPT_AFTER_SIGTERM = Notice(
     "sigterm",
-    "a task of {} has returned a path just after SIGTERM, and completes. If that signal has also ended its subprocess, "
+    "a task of {} has returned a path after SIGTERM, and completes. If that signal has also ended its subprocess, "
     "and the function does not check the exit status, the file is incomplete; start the subprocess with "
     "TaskContext.current().popen, which checks it",
+)
+
+DESCENDANT_IS_ENDED = Notice(
+    "descendant",
+    "a program of {} has exited, but a process that it has started was still running 2 s later, and is ended; "
+    "if that process does part of the work, have the program wait for it",
 )
 
 MIGRATION_LOSES_FACTS = Notice(

@@ -43,7 +43,7 @@ else:
     from typing import IO, cast
 
     from durable_queue._util.program_locks import new_lock
-    from durable_queue._util.subprocesses import poll_uncounted
+    from durable_queue._util.subprocesses import Popen, poll_uncounted
 
     logger = logging.getLogger("durable_queue")
 
@@ -85,7 +85,7 @@ kill -s KILL -- "-$group"; watch 5"""
             with ExitStack() as stack:
                 inherited = self._take_lock(lock_name, stack)
                 arguments = [f"{grace:f}", self._lock or "", *inherited]
-                self._watchdog = subprocess.Popen(  # noqa: S603 - the script is a constant
+                self._watchdog = Popen(
                     ["/bin/sh", "-c", _WATCHDOG, "durable_queue watchdog", *map(str, arguments)],
                     bufsize=0,
                     stdin=subprocess.PIPE,

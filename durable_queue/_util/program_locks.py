@@ -10,25 +10,22 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import suppress
+from hashlib import blake2b
 from pathlib import Path
-
-from durable_queue._util.subprocesses import lock_prefix
 
 
 def is_locked(name: str) -> bool:
     """Return whether a lock with this name is held."""
     with suppress(OSError):
-        prefix = _private_prefix(name)
-        return any(path.name.startswith(prefix.name) for path in _sweep(prefix.parent))
+        return any(path.name.startswith(_digest(name)) for path in _sweep(_private_folder(makes=False)))
     return False
 
 
 def new_lock(name: str) -> tuple[Path, int]:
     """Return a new file and a descriptor that holds its lock. Processes that inherit the descriptor hold it too."""
-    prefix = _private_prefix(name)
-    _sweep(prefix.parent)
+    _sweep(folder := _private_folder(makes=True))
     while True:
-        path = Path(f"{prefix}-{os.urandom(8).hex()}")
+        path = folder / f"{_digest(name)}-{os.urandom(8).hex()}"
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
         try:
             # A sweep in another thread or process may have found the file before it was locked.
@@ -38,17 +35,25 @@ def new_lock(name: str) -> tuple[Path, int]:
             os.close(descriptor)
 
 
-def _private_prefix(name: str) -> Path:
-    """Return what `lock_prefix` does, once its folder exists and is this user's alone."""
-    prefix = lock_prefix(name)
-    folder = prefix.parent
-    with suppress(FileExistsError):
-        folder.mkdir(0o700)
+def _private_folder(*, makes: bool) -> Path:
+    """Return the folder of this user's locks. Raise if it is missing, or if others can use it."""
+    if sys.platform == "win32":
+        raise FileNotFoundError("Windows has no such locks")
+    # Not `tempfile`, which is slow to load, and writes a file to choose its folder.
+    temporary = Path(os.environ.get("TMPDIR") or "/tmp").absolute()  # noqa: S108 - the owner of our folder is checked
+    folder = temporary / f"durable-queue-{os.geteuid()}-programs"
+    if makes:
+        with suppress(FileExistsError):
+            folder.mkdir(0o700)
     found = folder.lstat()
     # Another user could otherwise block every task.
-    if sys.platform != "win32" and (found.st_uid != os.geteuid() or found.st_mode & 0o077):
+    if found.st_uid != os.geteuid() or found.st_mode & 0o077:
         raise PermissionError(f"{folder} is not private to this user")
-    return prefix
+    return folder
+
+
+def _digest(name: str) -> str:
+    return blake2b(name.encode(), digest_size=12).hexdigest()
 
 
 def _sweep(folder: Path) -> list[Path]:

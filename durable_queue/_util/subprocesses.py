@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import gc
 import os
-import subprocess
 import sys
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from hashlib import blake2b
 from pathlib import Path
+from subprocess import Popen as Popen  # the real class, also while a user's test has a mock in its place
 from typing import Any
 
 if sys.platform == "win32":
@@ -19,13 +18,8 @@ if sys.platform == "win32":
         """Return a value that never changes: Windows keeps no such account."""
         return None
 
-    def _user_id() -> int:
-        return 0
-
 else:
     import resource
-
-    _user_id = os.geteuid
 
     def _usage_of_children() -> object:
         return resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -34,6 +28,17 @@ else:
 _uncounted: tuple[object, object] | None = None
 """The usage of the children after the last end that does not count, and the earlier usage that stands for it."""
 
+_counting = threading.RLock()
+
+
+def _unlock_after_fork() -> None:
+    global _counting  # noqa: PLW0603 - the thread that holds it does not exist in the child
+    _counting = threading.RLock()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_unlock_after_fork)
+
 
 def ended_subprocesses() -> object:
     """Return a value that changes whenever this process has waited for the end of a subprocess."""
@@ -41,59 +46,48 @@ def ended_subprocesses() -> object:
 
 
 def _counted_usage() -> object:
-    usage, uncounted = _usage_of_children(), _uncounted
-    return uncounted[1] if uncounted is not None and uncounted[0] == usage else usage
+    with _counting:
+        usage = _usage_of_children()
+        return _uncounted[1] if _uncounted is not None and _uncounted[0] == usage else usage
 
 
-def poll_uncounted(poll: Callable[[], int | None], *, only_success: bool = False) -> int | None:
+def poll_uncounted(poll: Callable[[], int | None]) -> int | None:
     """Return what the `poll` of a subprocess does, and keep the end of that subprocess out of `ended_subprocesses`.
 
     `poll` must be quick, because the end of any other subprocess during that call is left out too.
     """
     global _uncounted  # noqa: PLW0603 - the system keeps one account for the whole process
-    before = _counted_usage()
-    status = poll()
-    if status == 0 or (status is not None and not only_success):
-        _uncounted = _usage_of_children(), before
+    with _counting:
+        before = _counted_usage()
+        if (status := poll()) is not None:
+            _uncounted = _usage_of_children(), before
     return status
 
 
-def unfinished_subprocesses() -> list[subprocess.Popen[Any]]:
+def unfinished_subprocesses() -> list[Popen[Any]]:
     """Return each `Popen` that has no exit status yet. This is slow, because only the garbage collector knows them."""
-    found = gc.get_referrers(subprocess.Popen)
     # One that is just being made has no such attribute.
-    return [one for one in found if type(one) is subprocess.Popen and getattr(one, "returncode", 0) is None]
+    return [
+        one for one in gc.get_referrers(Popen) if type(one) is Popen and getattr(one, "returncode", 0) is None
+    ]
 
 
-def has_running_subprocess(threads: Collection[int]) -> bool:
-    """Return whether a subprocess of the threads with these ids still runs. Only Linux can tell."""
+def ages_of_subprocesses(threads: Collection[int]) -> list[float]:
+    """Return for how many seconds at least each running subprocess of the threads with these ids has run.
+
+    Only Linux can tell, so the list is empty elsewhere.
+    """
+    ages: list[float] = []
     for thread in threading.enumerate():
-        if thread.ident in threads:
+        if sys.platform == "linux" and thread.ident in threads:
             with suppress(OSError):
+                uptime = float(Path("/proc/uptime").read_text().split()[0])
                 for child in Path(f"/proc/self/task/{thread.native_id}/children").read_text().split():
-                    state = Path(f"/proc/{child}/stat").read_bytes().rpartition(b")")[2].split()[0]
-                    if state != b"Z":
-                        return True
-    return False
-
-
-def lock_prefix(name: str) -> Path:
-    """Return how the path of each lock file with this name begins; see `program_locks.py`."""
-    # Not `tempfile`, which is slow to load, and writes a file to choose its folder.
-    temporary = Path(os.environ.get("TMPDIR") or "/tmp").absolute()  # noqa: S108 - the owner of our folder is checked
-    return (
-        temporary
-        / f"durable-queue-{_user_id()}-programs"
-        / blake2b(name.encode(), digest_size=12).hexdigest()
-    )
-
-
-def has_lock_file(name: str) -> bool:
-    """Return whether there is a lock file with this name. This is here so that other tasks load no further module."""
-    with suppress(OSError):
-        prefix = lock_prefix(name)
-        return any(path.name.startswith(prefix.name) for path in prefix.parent.iterdir())
-    return False
+                    fields = Path(f"/proc/{child}/stat").read_bytes().rpartition(b")")[2].split()
+                    # The start is rounded down to a tick.
+                    state, latest_start = fields[0], (int(fields[19]) + 1) / os.sysconf("SC_CLK_TCK")
+                    ages += [] if state == b"Z" else [uptime - latest_start]
+    return ages
 
 
 def _ended_in_multiprocessing() -> object:

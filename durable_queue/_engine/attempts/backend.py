@@ -18,11 +18,10 @@ from durable_queue._engine.attempts.running_step import RunningStep, StartedProg
 from durable_queue._engine.caching.drift import Ran
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
-from durable_queue._util import running
+from durable_queue._util import program_locks, running
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import is_in
-from durable_queue._util.subprocesses import has_lock_file
 from durable_queue.calls import Call
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
 from durable_queue.storage import StoredStep
@@ -173,11 +172,7 @@ class Backend(ABC):
         """Return whether a program of the task runs: one of this handler, or else one of another attempt or process."""
         if self.programs:
             return not all(program.is_gone() for program in tuple(self.programs))
-        if not has_lock_file(self.lock_name):
-            return False
-        from durable_queue._util.program_locks import is_locked  # noqa: PLC0415 - most tasks start no program
-
-        return is_locked(self.lock_name)
+        return program_locks.is_locked(self.lock_name)
 
     def wait_for_programs(self) -> None:
         """Block until no program of the task runs."""

@@ -150,9 +150,9 @@ class TaskContext:
     def popen(self, args: Any, *, grace: Duration = 2, check: bool = True, **options: Any) -> Program:
         """Start a program that ends with this task, and return it as a `subprocess.Popen`.
 
-        Use the result in ``with``, or in a coroutine in ``async with``. The end of the block waits for the program. The
-        program and its process group are ended if the block raises, if the task is asked to stop, or if your
-        application dies. The next attempt begins only when they are gone.
+        Use the result in ``with``, or in a coroutine in ``async with``. The end of the block waits for the program, and
+        discards the output that you have not read. The program and its process group are ended if the block raises, if
+        the task is asked to stop, or if your application dies. The next attempt begins only when they are gone.
 
         The program has no terminal. It has no input either, unless you pass `stdin`.
 

@@ -24,8 +24,8 @@ from durable_queue.tasks import StoredTask
 _SIGNAL_STATUSES = (-2, -15, 130, 143, 0xC000013A)
 """How a program ends by SIGINT or SIGTERM: as Python reports it, as a shell does, and Ctrl+C on Windows."""
 
-RECENT_SECONDS = 0.5
-"""How soon after a signal a call returns if the signal has ended its subprocess. A later return is in good order."""
+RECENT_SECONDS = 0.1
+"""How soon after the queue has heard of a signal a call returns, if that signal has already ended its subprocess."""
 
 
 class Interruptions:
@@ -56,13 +56,11 @@ class Interruptions:
 
     @property
     def seems_to_have_hit_subprocess(self) -> bool:
-        """Whether the last signal has come only a moment ago, and nothing shows that it has spared the subprocesses.
-
-        A subprocess that it has ended is often gone before the queue hears of the signal. One that it has spared is
-        still there, and later exits with 0.
-        """
-        statuses = {one.returncode for one in self._running_at_signal} - {None}
-        return statuses != {0} and SystemQueueClock().monotonic() - self._signalled_at < RECENT_SECONDS
+        """Whether the last signal seems to have ended a subprocess."""
+        if statuses := {one.returncode for one in self._running_at_signal} - {None}:
+            return statuses != {0}
+        # A subprocess that the signal has ended is often gone, with its status, before the queue hears of the signal.
+        return SystemQueueClock().monotonic() - self._signalled_at < RECENT_SECONDS
 
     def forget_signal(self) -> None:
         """Note that the queue is started again."""

@@ -2,7 +2,7 @@
 
 A program ends in one of three ways:
 
-- It exits by itself. The end of its block then ends the descendants that it has left, and checks its status.
+- It exits by itself. The end of its block gives its descendants a moment, ends the rest, and checks its status.
 - Its block raises. The block ends it, and the function may catch the error and go on.
 - It is *cut off*, because the task is asked to stop or the attempt is over. Its status then says nothing, since many
   programs exit with 0 after SIGTERM. So the program stays in the lists of its attempt and steps, and keeps them from
@@ -12,6 +12,7 @@ A program ends in one of three ways:
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import threading
@@ -21,15 +22,19 @@ from contextlib import suppress
 from typing import Any, Self
 
 from durable_queue._engine.attempts.backend import PROGRAM_POLL_SECONDS, Backend
+from durable_queue._engine.notices import DESCENDANT_IS_ENDED
 from durable_queue._util.guarded_tree import GuardedTree
 from durable_queue._util.loops import running_loop
-from durable_queue._util.subprocesses import poll_uncounted
+from durable_queue._util.subprocesses import Popen, poll_uncounted
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError
+
+DESCENDANT_SECONDS = 2.0
+"""How long a descendant may outlast its program. It may still be writing, as behind ``tee >(gzip > copy.gz)``."""
 
 _FIRST_PAUSE = 0.0005
 
 
-class Program(subprocess.Popen[Any]):
+class Program(Popen[Any]):
     """A `subprocess.Popen` that belongs to an attempt. `StartedProgram` describes what the attempt uses."""
 
     is_cut_off = is_entered = _is_dismissed = False
@@ -38,7 +43,7 @@ class Program(subprocess.Popen[Any]):
         self, backend: Backend, args: Any, options: Mapping[str, Any], *, grace: float, check: bool
     ) -> None:
         def start(**added: Any) -> Program:
-            subprocess.Popen.__init__(self, args, **_merged(options, added))
+            Popen.__init__(self, args, **_merged(options, added))
             return self
 
         backend.process.check()
@@ -129,9 +134,7 @@ class Program(subprocess.Popen[Any]):
             return
         try:
             if kind is None:
-                # As in `Popen`: the program may wait for the end of its input, or for a reader.
-                self._close_pipes()
-                _wait_until(lambda: self._status() is not None)
+                self._let_finish()
         finally:
             self._dismiss()
             _wait_until(lambda: self.is_gone() and self.returncode is not None)
@@ -169,12 +172,24 @@ class Program(subprocess.Popen[Any]):
             raise
         awaited.result()
 
+    def _let_finish(self) -> None:
+        """Wait for the program, and then a moment for its descendants."""
+        for pipe in filter(None, (self.stdout, self.stderr)):
+            # Closing an unread pipe would kill the program at its next write, and leaving it would block the program.
+            if not pipe.closed and self._status() is None:
+                threading.Thread(target=_discard, args=[os.dup(pipe.fileno())], daemon=True).start()
+        # The program may wait for the end of its input.
+        self._close_pipes()
+        _wait_until(lambda: self._status() is not None)
+        if not (_wait_until(self.is_gone, DESCENDANT_SECONDS) or self.is_cut_off):
+            self._backend.warn(DESCENDANT_IS_ENDED)
+
     def _status(self) -> int | None:
         """Return the exit status, or None."""
         with self._tree_lock:
             status: int | None = self.returncode
-            # A program that has succeeded must not have its task repeated after Ctrl+C.
-            return poll_uncounted(super().poll, only_success=True) if status is None else status
+            # Ctrl+C cannot reach the program, so its end must not have the task repeated.
+            return poll_uncounted(super().poll) if status is None else status
 
     def _dismiss(self) -> None:
         """Have the program ended because its block is over."""
@@ -198,6 +213,13 @@ class Program(subprocess.Popen[Any]):
     def _raise_if_failed(self) -> None:
         if self._check and self.returncode:
             raise subprocess.CalledProcessError(self.returncode, self.args)
+
+
+def _discard(descriptor: int) -> None:
+    """Read a pipe to its end, and close it."""
+    with suppress(OSError), open(descriptor, "rb", buffering=0) as pipe:
+        while pipe.read(65536):
+            pass
 
 
 def _merged(given: Mapping[str, Any], added: Mapping[str, Any]) -> dict[str, Any]:

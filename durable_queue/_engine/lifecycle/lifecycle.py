@@ -55,7 +55,7 @@ from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.retention import Retention
 from durable_queue._engine.run_status import Move, Phase
 from durable_queue._util.storage_faults import name_with_cause
-from durable_queue._util.subprocesses import has_running_subprocess
+from durable_queue._util.subprocesses import ages_of_subprocesses
 from durable_queue.clock import TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
 from durable_queue.health import RunState
@@ -460,7 +460,7 @@ class Lifecycle:
 
     async def _abandon_handlers(self, stop: _Stop) -> None:
         self._abandoned = _still_running(self._abandoned) + self._slots.running
-        if has_running_subprocess(self._parts.services.threads.busy_ids):
+        if self._may_leave_subprocess():
             logger.warning(
                 "the queue has stopped, but the functions of these tasks still run: %s. A subprocess of one of them "
                 "will outlive this program, and may run beside the next attempt; start it with "
@@ -472,6 +472,15 @@ class Lifecycle:
         stop.dropped += self._drop_unwritten_work()
         # The worker has halted, but the writer still takes calls, and this is one.
         await note_left_running(self._abandoned, self._writer, self._parts.clock)
+
+    def _may_leave_subprocess(self) -> bool:
+        """Whether a subprocess runs that an abandoned function may have started."""
+        ages, clock = ages_of_subprocesses(self._parts.services.threads.busy_ids), self._parts.clock
+        if not ages or clock.is_simulated:
+            return bool(ages)
+        # A thread is used again, so a subprocess that is older than the attempts belongs to an earlier task.
+        latest_start = clock.now() - timedelta(seconds=min(ages))
+        return any((one.task.started_at or latest_start) <= latest_start for one in self._abandoned)
 
     def _drop_unwritten_work(self) -> list[str]:
         """Stop the worker without waiting for its writes, and return the ids of the tasks that may be left running."""

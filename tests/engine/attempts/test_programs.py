@@ -7,7 +7,7 @@ import sys
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from subprocess import PIPE, TimeoutExpired
+from subprocess import PIPE, TimeoutExpired, check_output
 
 import pytest
 
@@ -68,6 +68,43 @@ def test_the_options_are_those_of_popen_and_the_input_is_empty_by_default(contex
         assert second.communicate("text")[0] == "hi ['file'] 'text'\n"
     with context.popen("exit 4", shell=True, check=False, close_fds=False) as child:
         assert child.wait() == 4
+
+
+def test_output_that_nobody_reads_neither_kills_nor_blocks_the_program(context):
+    """S34.1: the program writes only after the end of its input."""
+    source = "import sys; sys.stdin.read(); print('x' * 500_000); print('x' * 500_000, file=sys.stderr)"
+    with context.popen(python(source), stdin=PIPE, stdout=PIPE, stderr=PIPE) as child:
+        pass
+    assert child.returncode == 0
+
+
+@needs_posix
+@pytest.mark.parametrize(("needs", "gets", "finishes"), [(0.1, 60, True), (60, 0, False)])
+def test_a_descendant_gets_a_moment_to_finish(queue, tmp_path, caplog, monkeypatch, needs, gets, finishes):
+    """S34.1."""
+    monkeypatch.setattr("durable_queue._engine.attempts.program.DESCENDANT_SECONDS", gets)
+
+    def work() -> None:
+        with TaskContext.current().popen(f"(sleep {needs} && touch done) &", shell=True, cwd=tmp_path):
+            pass
+
+    assert_task(queue.wait(start(queue, work)), "completed")
+    assert ((tmp_path / "done").exists(), "was still running" in caplog.text) == (finishes, not finishes)
+
+
+@needs_posix
+def test_a_mock_of_popen_at_the_first_use_does_no_lasting_harm():
+    source = """
+from unittest.mock import patch
+from durable_queue.testing import make_context
+
+with make_context() as context:
+    with patch("subprocess.Popen"), context.popen(["true"]):
+        pass
+    with context.popen(["false"], check=False) as child:
+        print(child.wait())
+"""
+    assert check_output([sys.executable, "-c", source], text=True) == "1\n"
 
 
 @needs_posix

@@ -223,7 +223,7 @@ def test_a_folder_that_others_can_write_is_not_used(tool, caplog):
     assert tool.journal() == ["began", "asked", "ended"]
 
 
-def test_a_repeated_task_without_a_program_loads_no_module_for_one():
+def test_a_repeated_task_without_a_program_loads_no_code_that_starts_one():
     """S34.5."""
     source = """
 import sys
@@ -235,6 +235,6 @@ def flaky() -> float:
 
 with BlockingQueue(MemoryQueueStorage(), tasks=[flaky]) as queue:
     queue.result(queue.enqueue(flaky.bind()))
-print([name for name in sys.modules if name.endswith(("_tree", ".program", ".program_locks"))])
+print([name for name in sys.modules if name.endswith(("_tree", ".program"))])
 """
     assert subprocess.check_output([sys.executable, "-c", source], text=True) == "[]\n"

@@ -15,7 +15,7 @@ from durable_queue._engine.lifecycle import lifecycle
 from durable_queue.queue import engine_of
 from tests.engine.common import NOW, assert_task
 from tests.helpers.platforms import needs_linux, needs_posix
-from tests.helpers.waiting import until
+from tests.helpers.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.medium
 
@@ -38,20 +38,63 @@ def test_a_stop_warns_only_if_an_abandoned_function_has_a_running_subprocess(
                 child.stdin.close()
                 until(lambda: psutil.Process(child.pid).status() == psutil.STATUS_ZOMBIE)
             began.set()
-            released.wait()
+            released.wait(DEADLINE)
 
     with (
         subprocess.Popen(["cat"], stdin=subprocess.PIPE),
         BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue,
     ):
         task_id = queue.enqueue(convert.bind())
-        began.wait()
+        assert began.wait(DEADLINE)
         queue.stop(grace=0)
         released.set()
         assert_task(queue.get_task(task_id), "running")
 
     warnings = [(task_id in text, "popen" in text) for text in caplog.messages]
     assert warnings == [(True, True)] * (subprocess_of_function == "runs")
+
+
+@needs_linux
+def test_a_stop_does_not_warn_of_a_subprocess_that_an_earlier_task_has_left(caplog, monkeypatch):
+    """S34.6: `multiprocessing` leaves its resource tracker, as a child of the thread."""
+    monkeypatch.setattr(lifecycle, "CLEANUP_GRACE", NOW)
+    left, began, released = [], threading.Event(), threading.Event()
+
+    @task
+    def work() -> None:
+        if left:
+            began.set()
+            released.wait(DEADLINE)
+        else:
+            left.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[work]) as queue:
+        queue.wait(queue.enqueue(work.bind()))
+        queue.enqueue(work.bind(), delay=0.5)
+        assert began.wait(DEADLINE)
+        queue.stop(grace=0)
+        released.set()
+    left[0].communicate()
+
+    assert caplog.messages == []
+
+
+@needs_posix
+def test_ctrl_c_does_not_repeat_a_task_whose_program_has_an_accepted_status():
+    """S34.4: the signal cannot reach the program."""
+    calls = []
+
+    @task
+    def compare() -> Path:
+        calls.append(1)
+        engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=True)
+        with TaskContext.current().popen(["false"], check=False):
+            return Path("differences")
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[compare]) as queue:
+        assert_task(queue.wait(queue.enqueue(compare.bind())), "completed")
+
+    assert calls == [1]
 
 
 @needs_posix
@@ -80,14 +123,15 @@ def test_a_path_that_is_returned_just_after_sigterm_gets_a_warning(caplog, monke
     with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
         assert_task(queue.wait(queue.enqueue(convert.bind())), "completed", attempts=1, attempts_reset=False)
 
-    assert ["just after SIGTERM" in text for text in caplog.messages] == [True] * warns
+    assert ["a path after SIGTERM" in text for text in caplog.messages] == [True] * warns
 
 
 @needs_posix
 @pytest.mark.parametrize("is_spared", [True, False])
 def test_a_subprocess_that_succeeds_after_sigterm_gets_no_warning(caplog, monkeypatch, is_spared):
     """S34.6: Docker signals only the service itself, whose subprocess then finishes within the grace."""
-    monkeypatch.setattr(interruptions, "RECENT_SECONDS", math.inf)
+    # The status decides, however long the subprocess takes to exit.
+    monkeypatch.setattr(interruptions, "RECENT_SECONDS", math.inf if is_spared else 0)
 
     @task
     def convert() -> Path:
