@@ -24,7 +24,7 @@ from durable_queue.tasks import StoredTask
 _SIGNAL_STATUSES = (-2, -15, 130, 143, 0xC000013A)
 """How a program ends by SIGINT or SIGTERM: as Python reports it, as a shell does, and Ctrl+C on Windows."""
 
-RECENT_SECONDS = 0.1
+RECENT_SECONDS = 0.5
 """How soon after the queue has heard of a signal a call returns, if that signal has already ended its subprocess."""
 
 

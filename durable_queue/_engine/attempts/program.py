@@ -19,13 +19,14 @@ import threading
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Any, Self
+from typing import IO, Any, Self
 
 from durable_queue._engine.attempts.backend import PROGRAM_POLL_SECONDS, Backend
 from durable_queue._engine.notices import DESCENDANT_IS_ENDED
 from durable_queue._util.guarded_tree import GuardedTree
 from durable_queue._util.loops import running_loop
 from durable_queue._util.subprocesses import Popen, poll_uncounted
+from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError
 
 DESCENDANT_SECONDS = 2.0
@@ -56,6 +57,7 @@ class Program(Popen[Any]):
         if backend.see_request():
             raise TaskCancelledError("cancellation was requested, so the program was not started")
         self._backend, self._check, self._tree_lock = backend, check, threading.RLock()
+        self._communicating = threading.RLock()
         self._tree: GuardedTree | None = GuardedTree(start, grace, backend.lock_name)
         # One expression, because several threads of the handler may be the first.
         self._lists = [vars(backend).setdefault("programs", [])]
@@ -116,6 +118,11 @@ class Program(Popen[Any]):
         status: int = self.returncode
         return status
 
+    def communicate(self, input: Any = None, timeout: float | None = None) -> tuple[Any, Any]:
+        # The end of the block waits for a call in another thread.
+        with self._communicating:
+            return super().communicate(input, timeout)
+
     def send_signal(self, sig: int) -> None:
         # `Popen` polls first, and a `kill` in a ``finally`` block should not raise.
         with suppress(TaskCancelledError):
@@ -174,12 +181,13 @@ class Program(Popen[Any]):
 
     def _let_finish(self) -> None:
         """Wait for the program, and then a moment for its descendants."""
-        for pipe in filter(None, (self.stdout, self.stderr)):
-            # Closing an unread pipe would kill the program at its next write, and leaving it would block the program.
-            if not pipe.closed and self._status() is None:
-                threading.Thread(target=_discard, args=[os.dup(pipe.fileno())], daemon=True).start()
+        with self._communicating:
+            for pipe in filter(None, (self.stdout, self.stderr)):
+                # Only closing an unread pipe would kill the writer, and leaving it open would block the writer.
+                if not (pipe.closed or self.is_gone()):
+                    threading.Thread(target=_discard, args=[pipe, os.dup(pipe.fileno())], daemon=True).start()
         # The program may wait for the end of its input.
-        self._close_pipes()
+        _close(self.stdin)
         _wait_until(lambda: self._status() is not None)
         if not (_wait_until(self.is_gone, DESCENDANT_SECONDS) or self.is_cut_off):
             self._backend.warn(DESCENDANT_IS_ENDED)
@@ -205,20 +213,27 @@ class Program(Popen[Any]):
             self._tree.begin_end()
 
     def _close_pipes(self) -> None:
-        for pipe in filter(None, (self.stdout, self.stderr, self.stdin)):
-            # The program may have ended before it has read all its input.
-            with suppress(OSError):
-                pipe.close()
+        for pipe in self.stdout, self.stderr, self.stdin:
+            _close(pipe)
 
     def _raise_if_failed(self) -> None:
         if self._check and self.returncode:
             raise subprocess.CalledProcessError(self.returncode, self.args)
 
 
-def _discard(descriptor: int) -> None:
-    """Read a pipe to its end, and close it."""
-    with suppress(OSError), open(descriptor, "rb", buffering=0) as pipe:
-        while pipe.read(65536):
+def _close(pipe: IO[Any] | None) -> None:
+    # The program may have ended before it has read all its input.
+    with suppress(OSError):
+        if pipe is not None:
+            pipe.close()
+
+
+def _discard(pipe: IO[Any], descriptor: int) -> None:
+    """Close a pipe, and read a copy of its descriptor to the end."""
+    # First, so that a reader in another thread finishes its `read` or gets an error. It must not miss a part unawares.
+    _close(pipe)
+    with suppress(OSError), open(descriptor, "rb", buffering=0) as copy:
+        while copy.read(65536):
             pass
 
 
@@ -238,10 +253,11 @@ def _merged(given: Mapping[str, Any], added: Mapping[str, Any]) -> dict[str, Any
 
 def _wait_until(condition: Callable[[], bool], timeout: float | None = None) -> bool:
     """Return whether a condition has come to hold within some real seconds."""
-    # The pauses are added up, because a test may have frozen the time.
-    waited, pause = 0.0, _FIRST_PAUSE
+    clock = SystemQueueClock()
+    # The pauses are added up too, because a test may have frozen the time.
+    began_at, waited, pause = clock.monotonic(), 0.0, _FIRST_PAUSE
     while not condition():
-        if timeout is not None and waited >= timeout:
+        if timeout is not None and max(waited, clock.monotonic() - began_at) >= timeout:
             return False
         threading.Event().wait(pause)
         waited, pause = waited + pause, min(2 * pause, PROGRAM_POLL_SECONDS)

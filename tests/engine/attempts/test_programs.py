@@ -78,15 +78,30 @@ def test_output_that_nobody_reads_neither_kills_nor_blocks_the_program(context):
     assert child.returncode == 0
 
 
+@pytest.mark.parametrize("method", ["communicate", "read"])
+def test_the_end_of_the_block_takes_nothing_from_a_reader_in_another_thread(context, method):
+    """S34.1: the first write is larger than the pipe, so the reader is at work when the dot comes."""
+    source = "import os; print('x' * 2_000_000, flush=True); os.write(2, b'.'); [print('x') for _ in range(200_000)]"
+    reading, writing = os.pipe()
+    with ThreadPoolExecutor() as pool, context.popen(python(source), stdout=PIPE, stderr=writing) as child:
+        output = pool.submit(child.stdout.read if method == "read" else lambda: child.communicate()[0])
+        os.read(reading, 1)
+    os.close(reading)
+    os.close(writing)
+    assert output.result().count(b"x") == 2_200_000
+
+
 @needs_posix
 @pytest.mark.parametrize(("needs", "gets", "finishes"), [(0.1, 60, True), (60, 0, False)])
 def test_a_descendant_gets_a_moment_to_finish(queue, tmp_path, caplog, monkeypatch, needs, gets, finishes):
     """S34.1."""
     monkeypatch.setattr("durable_queue._engine.attempts.program.DESCENDANT_SECONDS", gets)
 
+    script = f"(sleep {needs} && echo late && touch done) &"
+
     def work() -> None:
-        with TaskContext.current().popen(f"(sleep {needs} && touch done) &", shell=True, cwd=tmp_path):
-            pass
+        with TaskContext.current().popen(script, shell=True, cwd=tmp_path, stdout=PIPE) as child:
+            child.wait()
 
     assert_task(queue.wait(start(queue, work)), "completed")
     assert ((tmp_path / "done").exists(), "was still running" in caplog.text) == (finishes, not finishes)
