@@ -73,6 +73,8 @@ from durable_queue._options.enqueue import (
 )
 from durable_queue._options.register import FIRST_VERSION
 from durable_queue._own_storage import OwnStorage
+from durable_queue._queue_base import QueueBase
+from durable_queue._queue_base import engine_of as engine_of
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -170,7 +172,7 @@ def _seeing_keywords(init: _Init) -> _Init:
 
 
 @_guard_public_coroutines
-class DurableQueue:
+class DurableQueue(QueueBase):
     """A persistent queue of tasks with dependencies, for programs that use asyncio.
 
     ``async with`` starts the queue and closes it. Most programs need only the options `tasks` and
@@ -1845,11 +1847,6 @@ class DurableQueue:
 
     async def _call(self, operation: Operation[_T]) -> _T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)
-
-
-def engine_of(queue: DurableQueue) -> Engine:
-    """Return the parts of a queue. This is for the library's own modules, and their only way into a queue."""
-    return queue._engine  # noqa: SLF001 - the purpose of this function
 
 
 def completions_of(engine: Engine, task_ids: Iterable[str], timeout: Duration | None) -> Completions:

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar, Unpack, cast
 
+import durable_queue
 from durable_queue._core.admission import admit
 from durable_queue._core.keys import Access
 from durable_queue._core.transaction import Transaction
@@ -36,6 +37,7 @@ from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.simulation import default_clock
 from durable_queue._options.enqueue import EnqueueOptions as EnqueueOptions
 from durable_queue._options.enqueue import SharedOptions as SharedOptions
+from durable_queue._queue_base import QueueBase, engine_of
 from durable_queue._util.checks import check_kind
 from durable_queue._util.loops import run_sync
 from durable_queue.calls import Call
@@ -43,7 +45,6 @@ from durable_queue.changes import Preconditions, WriteConflictError
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.functions import TaskFunction
 from durable_queue.graph import TaskGraph, graph_nodes
-from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import Capability, ForwardingStorage, KeysInUse, QueueStorage, TaskFilter
 from durable_queue.storage._boundary import StorageBoundary
@@ -199,7 +200,7 @@ class Submission(Generic[T]):
             else:
                 return answer
 
-    async def _store_in(self, queue: DurableQueue) -> T:
+    async def _store_in(self, queue: QueueBase) -> T:
         engine = engine_of(queue)
         engine.begin_call()
         if not self._drafts:
@@ -260,8 +261,10 @@ class Submitter:
         encryption: the keys, where no queue is given.
     """
 
-    def __init__(self, queue: DurableQueue | None = None, *, encryption: Keys | None = None) -> None:
-        check_kind(queue, DurableQueue, "queue", "a DurableQueue")
+    def __init__(
+        self, queue: durable_queue.DurableQueue | None = None, *, encryption: Keys | None = None
+    ) -> None:
+        check_kind(queue, QueueBase, "queue", "a DurableQueue")
         encrypted = queue and engine_of(queue).encrypting.layer
         self._cipher = encrypted.cipher if encrypted else None
         if encryption is not None:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Collection
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from durable_queue.blocking import BlockingQueue
-from durable_queue.queue import DurableQueue
+import durable_queue
 from durable_queue.storage import KeysInUse, TaskFilter
 from durable_queue.submission import (
     Submission,
@@ -59,7 +58,7 @@ class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
     def __init__(
         self,
         connection: ConnectionT_co,
-        queue: DurableQueue | BlockingQueue | None = None,
+        queue: durable_queue.DurableQueue | durable_queue.BlockingQueue | None = None,
         *,
         encryption: Keys | None = None,
     ) -> None:

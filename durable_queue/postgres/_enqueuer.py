@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Collection, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from durable_queue.blocking import BlockingQueue
+import durable_queue
 from durable_queue.errors import CorruptRecordError, StorageError
 from durable_queue.postgres._address import DEFAULT_SCHEMA
 from durable_queue.postgres._calls import Call
@@ -17,7 +17,6 @@ from durable_queue.postgres._storage import PostgresQueueStorage
 from durable_queue.postgres._transaction import AnyConnection, CallerTransaction
 from durable_queue.postgres._wire import Row
 from durable_queue.postgres._writing import Write
-from durable_queue.queue import DurableQueue
 from durable_queue.storage import KeysInUse, Preconditions, Save, TaskFilter
 from durable_queue.submission import Submission, TransactionReader
 from durable_queue.tasks import StoredTask
@@ -60,7 +59,7 @@ class PostgresEnqueuer(Enqueuer[ConnectionT_co]):
     def __init__(
         self,
         connection: ConnectionT_co,
-        queue: DurableQueue | BlockingQueue | None = None,
+        queue: durable_queue.DurableQueue | durable_queue.BlockingQueue | None = None,
         *,
         schema: str | None = None,
         encryption: Keys | None = None,

@@ -6,11 +6,11 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, overload
 
-from durable_queue.blocking import BlockingQueue
+import durable_queue
+from durable_queue._queue_base import QueueBase
 from durable_queue.calls import Call, TaskId
 from durable_queue.functions import TaskFunction
 from durable_queue.graph import TaskGraph
-from durable_queue.queue import DurableQueue
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 from durable_queue.submission import EnqueueOptions, RegisterOptions, SharedOptions, Submission, Submitter
@@ -36,10 +36,12 @@ class Enqueuer(ABC, Generic[ConnectionT_co]):
         TypeError: `queue` has another type.
     """
 
-    def __init__(self, queue: DurableQueue | BlockingQueue | None, encryption: Keys | None) -> None:
-        self._submitter = Submitter(
-            queue.asynchronous if isinstance(queue, BlockingQueue) else queue, encryption=encryption
-        )
+    def __init__(
+        self, queue: durable_queue.DurableQueue | durable_queue.BlockingQueue | None, encryption: Keys | None
+    ) -> None:
+        inner = getattr(queue, "asynchronous", None)  # of a `BlockingQueue`
+        given: Any = inner if isinstance(inner, QueueBase) else queue
+        self._submitter = Submitter(given, encryption=encryption)
 
     @property
     def _queue_storage(self) -> QueueStorage | None:

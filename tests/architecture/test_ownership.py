@@ -83,7 +83,7 @@ def test_the_library_reaches_into_a_queue_through_one_function():
     access = re.compile(rf"(?<!durable_)(?:queue|asynchronous|inner)\.(?:{'|'.join(private)})\b")
     found = [(name, use) for name, file in LIBRARY.items() for use in access.findall(file.read_text("utf-8"))]
 
-    assert found == [("durable_queue.queue", "queue._engine")]
+    assert found == [("durable_queue._queue_base", "queue._engine")]
 
 
 def test_the_front_ends_do_not_look_up_or_advise_by_themselves():
