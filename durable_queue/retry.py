@@ -79,8 +79,14 @@ class RetryPolicy:
     max_attempts: int = attrs.field(default=1, converter=_attempts, repr=attempts_text)
     initial_delay: timedelta = attrs.field(default=timedelta(0), converter=_initial_delay)
     max_delay: timedelta | None = attrs.field(default=None, converter=_max_delay)
-    jitter: bool = attrs.field(default=False, validator=attrs.validators.instance_of(bool))
+    jitter: bool = attrs.field(default=False)
     jitter_factor: float = attrs.field(default=0.2)
+
+    @jitter.validator
+    def _check_jitter(self, field: Any, value: Any) -> None:
+        # The validators of attrs are slow to import, so they are loaded only to raise the error.
+        if not isinstance(value, bool):
+            attrs.validators.instance_of(bool)(self, field, value)
 
     @jitter_factor.validator
     def _check_jitter_factor(self, _: Any, value: object) -> None:

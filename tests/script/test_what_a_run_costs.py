@@ -207,3 +207,24 @@ def test_the_loop_of_a_script_commits_without_the_storage_s_thread(monkeypatch):
 
     # Only the write that marks the run as returned.
     assert [one for one in submitted if one in ("<apply>", "<get_judgeable>")] == ["<apply>"]
+
+
+@pytest.mark.medium
+def test_neither_a_run_nor_an_enqueue_loads_the_optional_parts_of_attrs():
+    """An earlier release of attrs loads them by itself, and so passes."""
+    program = """
+import sys, attrs, cattrs
+before = set(sys.modules)
+from durable_queue import BlockingQueue, run, task
+
+@task(retries=2)
+def add(a: int, b: int) -> int:
+    return a + b
+
+with BlockingQueue("queue.db", tasks=[add], start=False) as queue:
+    queue.enqueue(add.bind(1, 2))
+print(run(add.bind(1, 2), "one.db"), *(name for name in sys.modules.keys() - before if name.startswith("attr")))
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+
+    assert done.stdout.split() == ["3"], done.stderr

@@ -154,3 +154,8 @@ def test_a_policy_is_a_value():
     assert one != RetryPolicy.fixed(max_attempts=3, delay=seconds(2))
     with pytest.raises(attrs.exceptions.FrozenInstanceError):
         one.max_attempts = 5
+
+
+def test_jitter_must_be_a_bool():
+    with pytest.raises(TypeError, match=r"'jitter' must be <class 'bool'> \(got 1 that is a <class 'int'>"):
+        doubling(seconds(1), jitter=1)
