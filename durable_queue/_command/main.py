@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, nullcontext
 
 from durable_queue._command.parser import Parser
 
@@ -18,11 +20,16 @@ def main(arguments: Sequence[str] | None = None) -> int:
         The exit status; see ``run-shell-commands.md``, ``run-a-service.md`` and ``operating-a-queue.md`` in
         ``docs/reference``.
     """
-    parser = Parser()
-    options = parser.parse(sys.argv[1:] if arguments is None else arguments)
+    words = sys.argv[1:] if arguments is None else arguments
+    parser = Parser.for_words(words)
+    options = parser.parse(words)
+    # Frozen garbage is never finalized, and a file in it loses its buffer. So nothing is frozen in a process with code
+    # of an application: under `work`, or if the caller has passed the arguments.
+    importing = _freezing() if arguments is None else nullcontext()
     # Each command imports only what it needs, to start quickly.
     if options.command == "run":
-        from durable_queue._command.jobs.run import run_file
+        with importing:
+            from durable_queue._command.jobs.run import run_file
 
         modes = {"plan": options.plan, "retry": options.retry, "again": options.again}
         return run_file(options.file, options.db, options.slots, jobs=tuple(options.jobs), **modes)
@@ -47,6 +54,17 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.command == "completion":
         sys.stdout.write(parser.completion(options.shell))
         return 0
-    from durable_queue._command.operate.perform import perform
+    with importing:
+        from durable_queue._command.operate.perform import load, perform
 
-    return perform(options)
+        command = load(options.command)
+    return perform(command, options)
+
+
+@contextmanager
+def _freezing() -> Iterator[None]:
+    """Keep the collector away from the modules that a block imports: meanwhile, afterwards and at the exit."""
+    gc.disable()
+    yield
+    gc.freeze()
+    gc.enable()

@@ -89,9 +89,10 @@ class _QuietParser(argparse.ArgumentParser):
 
 
 class Parser:
-    """The parser of the program and that of each command."""
+    """The parser of the program and that of each command. With `only`, it leaves out the other commands on a FILE."""
 
-    def __init__(self) -> None:
+    def __init__(self, only: str | None = None) -> None:
+        self._only = only
         self._top = _QuietParser(prog="durable-queue", **_texts(_DESCRIPTION, _EPILOG))
         self._top.add_argument("--version", action=_PrintVersion, nargs=0, help="show the version and exit")
         self._commands = self._top.add_subparsers(title="commands", required=True, metavar="COMMAND")
@@ -101,6 +102,13 @@ class Parser:
         self._add_work()
         self._add_run()
         self._add_others()
+
+    @classmethod
+    def for_words(cls, words: Sequence[str]) -> Parser:
+        """Return a parser that knows enough for these arguments. To describe all commands takes many milliseconds."""
+        first = words[0] if words and words[0] != "completion" else None
+        parser = cls(first)
+        return parser if first is None or first in parser._commands.choices else cls()
 
     def parse(self, words: Sequence[str]) -> argparse.Namespace:
         """Return the options, or exit with status 2."""
@@ -154,6 +162,8 @@ class Parser:
         self, name: str, summary: str, details: str = "", *, payload: bool = False
     ) -> Callable[..., Any]:
         """Add a command that takes FILE, and return its `add_argument`."""
+        if self._only not in (None, name):
+            return lambda *_, **__: None
         parser = self._add(name, summary, details)
         parser.set_defaults(payload=False)
         self._add_path(

@@ -17,6 +17,7 @@ import cattrs
 
 from durable_queue import TaskStatus
 from durable_queue._command.jobs.logs import open_private
+from durable_queue._command.jobs.stored_run import journal_of
 from durable_queue_sqlite._file.owner import create_file
 
 if sys.platform == "darwin":
@@ -67,7 +68,7 @@ class Journal:
     """Reads and writes the records of a database; only its consumer may write."""
 
     def __init__(self, database: Path) -> None:
-        self.path = Path(f"{os.path.realpath(database)}-runs")
+        self.path = journal_of(database)
         self._database = database
 
     def read(self) -> dict[str, Record]:

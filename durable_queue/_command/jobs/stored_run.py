@@ -55,6 +55,11 @@ def payload_of(task: StoredTask) -> dict[str, Any]:
     return task.payload
 
 
+def journal_of(database: Path) -> Path:
+    """Return the file of a database's `Journal`."""
+    return Path(f"{os.path.realpath(database)}-runs")
+
+
 def log_folder(database: Path) -> Path:
     """Return the folder of the logs that belong to a database."""
     return Path(f"{database}-logs")

@@ -21,9 +21,7 @@ from durable_queue._command.operate.output import (
     related_ids,
     warn,
 )
-from durable_queue._command.operate.shell_jobs import (
-    given_name,
-)
+from durable_queue._command.operate.shell_jobs import given_name
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._operator.change import Change, exact_refusal
 from durable_queue._operator.changing import (

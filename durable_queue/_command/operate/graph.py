@@ -12,9 +12,7 @@ import attrs
 
 from durable_queue import StoredTask
 from durable_queue._command.operate.output import Output, Row, StateCell, name_of, some_of
-from durable_queue._command.operate.shell_jobs import (
-    given_name,
-)
+from durable_queue._command.operate.shell_jobs import given_name
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import Family, families_of
 from durable_queue._operator.display import visible

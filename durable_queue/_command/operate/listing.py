@@ -22,13 +22,9 @@ from durable_queue._command.operate.output import (
     some_of,
     warn,
 )
-from durable_queue._command.operate.shell_jobs import (
-    given_name,
-    is_job,
-)
+from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import ancestors_of, families_of, family_of, tops_of
-from durable_queue._core.sentences import describe_statuses
 from durable_queue._operator.display import (
     ENCRYPTED,
     describe_time,
@@ -39,7 +35,6 @@ from durable_queue._operator.display import (
     short_id,
     visible,
 )
-from durable_queue._operator.needs import defaults_of
 from durable_queue._operator.states import STATUSES, cause_id, state_of
 from durable_queue.retry import attempts_text, of_attempts
 from durable_queue.storage._ordering import order_key
@@ -121,6 +116,9 @@ async def _newest(store: Store, options: Namespace) -> list[StoredTask]:
 
 async def show(store: Store, options: Namespace, out: Output) -> int:
     """Print one task with its dependencies, dependents and attempts."""
+    from durable_queue._core.sentences import describe_statuses
+    from durable_queue._operator.needs import defaults_of
+
     async with store.snapshot():
         task = await store.find(options.task)
         dependents = sorted(await store.records.get_dependent_ids([task.id]))

@@ -13,11 +13,8 @@ from argparse import Namespace
 from typing import IO
 
 from durable_queue import StoredTask
+from durable_queue._command.jobs.logs import attempt_begun_by, decode_line
 from durable_queue._command.operate.output import Output, name_of
-from durable_queue._command.operate.shell_jobs import (
-    attempt_begun_by,
-    decode_line,
-)
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._operator.display import visible
 

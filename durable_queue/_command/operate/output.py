@@ -11,10 +11,7 @@ from typing import Any, TypeAlias
 import attrs
 
 from durable_queue import StoredTask, TaskFailure, TaskStatus
-from durable_queue._command.operate.shell_jobs import (
-    given_name,
-    is_job_failure,
-)
+from durable_queue._command.operate.shell_jobs import given_name, is_job_failure
 from durable_queue._command.terminal import Terminal, columns_of, cut, pad
 from durable_queue._core.family import MAX_CHILDREN, Family
 from durable_queue._operator.display import (
@@ -27,7 +24,6 @@ from durable_queue._operator.display import (
     result_of,
     visible,
 )
-from durable_queue._operator.explained import describe_family
 from durable_queue._operator.states import STATUSES, cause_id, is_parked_parent
 from durable_queue.errors import SHORT_ID_LENGTH
 
@@ -245,6 +241,8 @@ def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: 
     if task.in_order and not task.depends_on:
         return "its turn"
     if task.children is not None or _is_for_inputs(family):
+        from durable_queue._operator.explained import describe_family
+
         return describe_family(family) if family else "its children"
     needed = [related[one] for one in task.depends_on if one in related]
     names = [name_of(one) for one in needed if not one.status.is_terminal]

@@ -11,41 +11,48 @@ import sys
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from types import ModuleType
+from typing import TypeAlias, cast
 
 from durable_queue import DurableQueueError, QueueInUseError, StorageError
-from durable_queue._command.operate import changing, graph, listing, log, rescheduling, upkeep, watch, why
 from durable_queue._command.operate.keys import KEY_OPTION
 from durable_queue._command.operate.opening import store_at
 from durable_queue._command.operate.output import Output, warn
 from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._operator.display import describe_count, why_undecrypted
 
-_COMMANDS: dict[str, Callable[[Store, Namespace, Output], Awaitable[int]]] = {
-    "backup": upkeep.backup,
-    "cancel": changing.cancel,
-    "check": upkeep.check,
-    "export": listing.export,
-    "graph": graph.graph,
-    "hold": changing.hold,
-    "list": listing.list_tasks,
-    "log": log.log,
-    "purge": upkeep.purge,
-    "reencrypt": upkeep.reencrypt,
-    "release": changing.release,
-    "reschedule": rescheduling.reschedule,
-    "retry": changing.retry,
-    "show": listing.show,
-    "watch": watch.watch,
-    "why": why.why,
-}
+_Command: TypeAlias = Callable[[Store, Namespace, Output], Awaitable[int]]
 
 
-def perform(options: Namespace) -> int:
+def load(name: str) -> _Command:
+    """Import only one command, with a statement that PyInstaller and Nuitka can follow."""
+    module: ModuleType
+    match name:
+        case "backup" | "check" | "purge" | "reencrypt":
+            import durable_queue._command.operate.upkeep as module
+        case "cancel" | "hold" | "release" | "retry":
+            import durable_queue._command.operate.changing as module
+        case "export" | "list" | "show":
+            import durable_queue._command.operate.listing as module
+        case "graph":
+            import durable_queue._command.operate.graph as module
+        case "log":
+            import durable_queue._command.operate.log as module
+        case "reschedule":
+            import durable_queue._command.operate.rescheduling as module
+        case "watch":
+            import durable_queue._command.operate.watch as module
+        case "why":
+            import durable_queue._command.operate.why as module
+    return cast(_Command, getattr(module, "list_tasks" if name == "list" else name))
+
+
+def perform(command: _Command, options: Namespace) -> int:
     """Carry out a parsed command and return its exit status."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
     try:
-        status = asyncio.run(_perform(options))
+        status = asyncio.run(_perform(command, options))
         print(end="", flush=True)
     except KeyboardInterrupt:
         return 130
@@ -63,15 +70,17 @@ def perform(options: Namespace) -> int:
     return status
 
 
-async def _perform(options: Namespace) -> int:
+async def _perform(command: _Command, options: Namespace) -> int:
     out = Output(is_json=options.json, shows_payloads=options.payload)
     store = store_at(options.file, options.schema, options.key_file)
     try:
         await store.open()
-        status = await _COMMANDS[options.command](store, options, out)
+        status = await command(store, options, out)
     except StorageError as error:
         if options.command == "check" and error.kind == "damaged":
-            return upkeep.report_check(store, out, problems=[str(error)])
+            from durable_queue._command.operate.upkeep import report_check
+
+            return report_check(store, out, problems=[str(error)])
         raise
     finally:
         await store.storage.close()

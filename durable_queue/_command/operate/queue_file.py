@@ -20,11 +20,11 @@ from durable_queue import (
 from durable_queue._command.operate.keys import GivenKeys
 from durable_queue._command.operate.output import Output, describe_size, warn
 from durable_queue._command.operate.shell_jobs import (
-    Journal,
     current_group,
     database_of,
     is_job,
     jobs_file_of,
+    journal_of,
     log_of,
 )
 from durable_queue._command.operate.store import CommandError, Store, as_argument
@@ -183,16 +183,18 @@ class QueueFile(Store):
             one.exists() and target.samefile(one) for one in (self.path, self.database)
         ):
             raise CommandError(f"{target} is the original; give the copy another name")
-        for path in (target, Journal(target).path):
+        for path in (target, journal_of(target)):
             if path.exists() and not replace:
                 raise CommandError(f"{path} exists; --replace overwrites it")
 
     def _finish_backup(self, target: Path, out: Output) -> None:
-        runs, runs_copy = Journal(self.database).path, Journal(target).path
+        runs, runs_copy = journal_of(self.database), journal_of(target)
         size = target.stat().st_size
         out.record({"file": str(self.database), "copy": str(target), "bytes": size})
         out.say(f"copied {self.database} to {target} ({describe_size(size)})")
         if runs.exists():
+            from durable_queue._command.jobs.journal import Journal
+
             Journal(self.database).copy_to(Journal(target))
             out.say(f"copied the outcomes of jobs to {runs_copy.name}; keep both files together")
         else:
@@ -204,7 +206,7 @@ class QueueFile(Store):
 
     async def check_purge(self) -> None:
         """Raise CommandError if purged jobs would run again."""
-        newest, runs = await self.page(newest_first=True, limit=1), Journal(self.database).path
+        newest, runs = await self.page(newest_first=True, limit=1), journal_of(self.database)
         if newest and not runs.exists() and (run := self.run_command(newest[0])):
             raise CommandError(
                 f"purged jobs would run again, because {runs.name} is missing. This writes it:", run

@@ -1,31 +1,28 @@
-"""All that the operator commands know of the shell jobs; no other module here imports `jobs`."""
+"""What the operator commands know of the stored tasks of shell jobs."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from durable_queue import StoredTask, TaskFailure
-from durable_queue._command.jobs.journal import Journal
-from durable_queue._command.jobs.logs import attempt_begun_by, decode_line, log_name
 from durable_queue._command.jobs.stored_run import (
     current_group,
     database_of,
     job_name,
+    journal_of,
     log_folder,
     stored_place,
 )
 from durable_queue.tasks import kind_of
 
 __all__ = [
-    "Journal",
-    "attempt_begun_by",
     "current_group",
     "database_of",
-    "decode_line",
     "given_name",
     "is_job",
     "is_job_failure",
     "jobs_file_of",
+    "journal_of",
     "log_of",
 ]
 
@@ -47,6 +44,8 @@ def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:
 
 def log_of(task: StoredTask, database: Path) -> Path | None:
     """Return the path of a job's log, which may not exist yet; None for any other task."""
+    from durable_queue._command.jobs.logs import log_name
+
     name = job_name(task)
     return None if name is None else log_folder(database) / log_name(name)
 

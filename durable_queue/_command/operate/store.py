@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
 from pathlib import Path
-from typing import ClassVar, Protocol, TypeVar
+from typing import TYPE_CHECKING, ClassVar, Protocol, TypeVar
 
 from durable_queue import Consumer, DurableQueue, StorageError, StoredTask, TaskStatus
 from durable_queue._command.address import hide_password
@@ -18,11 +18,13 @@ from durable_queue._command.operate.output import Output, name_of
 from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.terminal import can_be_pasted, command_line
 from durable_queue._operator.display import describe_time, quoted, short_id, visible
-from durable_queue._operator.finding import MIN_SUFFIX, Finder
 from durable_queue._operator.states import state_of
 from durable_queue.queue import engine_of
 from durable_queue.storage import QueueStorage, TaskFilter
 from durable_queue.storage._boundary import StorageBoundary
+
+if TYPE_CHECKING:
+    from durable_queue._operator.finding import Finder
 
 _T = TypeVar("_T")
 
@@ -203,6 +205,8 @@ class Store(ABC):
 
     async def find(self, text: str) -> StoredTask:
         """Return the task with this id, name, end of an id or key; CommandError unless there is exactly one."""
+        from durable_queue._operator.finding import MIN_SUFFIX
+
         found = await self._finder.find(text)
         if len(found) == 1:
             return found[0]
@@ -223,6 +227,8 @@ class Store(ABC):
 
     @property
     def _finder(self) -> Finder:
+        from durable_queue._operator.finding import Finder
+
         return Finder(
             self.queue, self.group, takes_keys=not self.is_jobs_file, find_other_names=self._old_jobs
         )

@@ -12,6 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 import attrs
 
+import durable_queue._operator.explained  # noqa: F401 - `note` imports it late, perhaps after an upgrade
 from durable_queue import Consumer, ProgressReport, StorageError, StoredTask, TaskStatus
 from durable_queue._command.operate.output import (
     Output,

@@ -37,10 +37,7 @@ from durable_queue._command.operate.output import (
     some_of,
     warn,
 )
-from durable_queue._command.operate.shell_jobs import (
-    given_name,
-    is_job,
-)
+from durable_queue._command.operate.shell_jobs import given_name, is_job
 from durable_queue._command.operate.store import Store
 from durable_queue._core.family import owners_of
 from durable_queue._core.sentences import Style, named_ids
