@@ -107,8 +107,8 @@ __all__ = [
 ]
 
 _NAMES_BY_MODULE = {
-    "_engine.attempts.context": "TaskContext",
-    "_engine.attempts.middleware": "Middleware",
+    "_engine.handlers.context": "TaskContext",
+    "_engine.handlers.middleware": "Middleware",
     "_engine.events.subscriptions": "Subscription",
     "adaptive": "AdaptiveConcurrency ConcurrencyDecision ConcurrencyReason SystemLoad",
     "blocking": "BlockingQueue BlockingSubscription",
@@ -156,9 +156,9 @@ _NAMES_BY_MODULE = {
 
 if TYPE_CHECKING:
     # Type checkers, editors and PyInstaller read these imports. They do not see `__getattr__`, which would hide typos.
-    from durable_queue._engine.attempts.context import TaskContext
-    from durable_queue._engine.attempts.middleware import Middleware
     from durable_queue._engine.events.subscriptions import Subscription
+    from durable_queue._engine.handlers.context import TaskContext
+    from durable_queue._engine.handlers.middleware import Middleware
     from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
     from durable_queue.blocking import BlockingQueue, BlockingSubscription
     from durable_queue.calls import Call, TaskId

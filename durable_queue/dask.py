@@ -17,8 +17,8 @@ from datetime import timedelta
 from typing import Any
 
 from durable_queue._engine.attempts.local import LocalBackend
-from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
+from durable_queue._engine.handlers.middleware import name_of
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._runners.dask.call import pack, sendable
 from durable_queue._runners.dask.watch import Link, Watch

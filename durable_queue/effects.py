@@ -10,10 +10,10 @@ from typing import Any
 
 import cattrs
 
-from durable_queue._engine.attempts.context import TaskContext, backend_of
 from durable_queue._engine.attempts.returns import MARKED
-from durable_queue._engine.attempts.running_step import RunningStep as RunningStep
-from durable_queue._engine.attempts.running_step import running_step as running_step
+from durable_queue._engine.handlers.context import TaskContext, backend_of
+from durable_queue._engine.handlers.running_step import RunningStep as RunningStep
+from durable_queue._engine.handlers.running_step import running_step as running_step
 from durable_queue._engine.notices import MARKER_LOSES_FACTS
 from durable_queue._engine.simulation import default_clock
 from durable_queue._util.json_text import JsonText

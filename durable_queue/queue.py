@@ -31,15 +31,15 @@ import durable_queue
 from durable_queue._core import scheduling
 from durable_queue._core.failures import failure_of
 from durable_queue._core.operations import purgeable
-from durable_queue._engine.attempts.context import TaskContext
-from durable_queue._engine.attempts.middleware import Middleware, checked_middleware
-from durable_queue._engine.attempts.runner import Runner
+from durable_queue._engine.client.outcome_settings import OutcomeSettings
+from durable_queue._engine.client.parts import Options
 from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.events.subscriptions import Subscription
+from durable_queue._engine.handlers.context import TaskContext
+from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.middleware import Middleware, checked_middleware
 from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.loop.outcome_settings import OutcomeSettings
-from durable_queue._engine.loop.parts import Options
 from durable_queue._engine.methods.completions import Completions
 from durable_queue._engine.methods.enqueue import (
     FIRST,
@@ -64,6 +64,7 @@ from durable_queue._engine.registry.django_tasks import DjangoTask
 from durable_queue._engine.registry.migration import Migrate
 from durable_queue._engine.registry.task_type import ErrorGates, TaskType
 from durable_queue._engine.simulation import default_clock, simulation_of
+from durable_queue._loading import is_rest_loaded, load_rest, load_rest_aside, load_rest_soon
 from durable_queue._options.enqueue import (
     QueueEnqueueOptions,
     SharedOptions,
@@ -125,6 +126,8 @@ _Class = TypeVar("_Class", bound=type)
 _Init = TypeVar("_Init", bound=Callable[..., None])
 _Kind: TypeAlias = str | type | TaskFunction[..., Any, Any] | DjangoTask
 
+_LEFT_OUT = object()
+
 MAX_SLOTS = 1_000_000
 """The upper bound of `max_concurrent_tasks`."""
 
@@ -164,9 +167,7 @@ def _seeing_keywords(init: _Init) -> _Init:
     def construct(self: DurableQueue, *args: Any, **options: Any) -> None:
         with without_our_frames:
             check_keywords(options, known, init.__qualname__)
-        init(self, *args, **{"rerun_interrupted": None, **options})
-        if "max_concurrent_tasks" not in options:
-            self._engine.slots.mark_default()
+        init(self, *args, **{"rerun_interrupted": None, "max_concurrent_tasks": _LEFT_OUT, **options})
 
     return cast(_Init, construct)
 
@@ -244,6 +245,7 @@ class DurableQueue(QueueBase):
     """
 
     _own_storage: OwnStorage | None = None
+    _may_live_on = True
 
     @_seeing_keywords
     def __init__(
@@ -275,6 +277,8 @@ class DurableQueue(QueueBase):
         resolve_type: Callable[[str], TaskFunction[..., Any, Any] | None] | None = None,
         start: bool = True,
     ) -> None:
+        if has_default_slots := max_concurrent_tasks is _LEFT_OUT:
+            max_concurrent_tasks = 1
         if not isinstance(storage, QueueStorage):
             self._own_storage = OwnStorage(storage)
             storage = self._own_storage.storage
@@ -316,6 +320,7 @@ class DurableQueue(QueueBase):
             converter=converter,
             id_generator=id_generator,
             max_concurrent_tasks=max_concurrent_tasks,
+            has_default_slots=has_default_slots,
             max_tasks_per_process=max_tasks_per_process,
             process_initializer=process_initializer,
             resolve_type=resolve_type,
@@ -327,12 +332,14 @@ class DurableQueue(QueueBase):
             starts_on_entry=start,
             log_tracebacks=log_tracebacks,
         )
-        self._load_ahead()
+        if self._may_live_on:
+            # A test with a fake clock gets no thread that it has not started.
+            load_rest() if clock.is_simulated else load_rest_soon()
         self._engine = Engine(storage, options, owner=self, register=self.register)
         if pacer is not None:
             pacer.attach(self)
         if self._own_storage is not None:
-            self._engine.lifecycle.reminder.enable()
+            self._engine.reminder.enable()
         check_kind(gates, Mapping, "gates", "a dict of gates by name")
         with without_our_frames:
             for name, gate in (gates or {}).items():
@@ -342,7 +349,8 @@ class DurableQueue(QueueBase):
 
     def __repr__(self) -> str:
         state = "closed" if self._engine.status.is_closed else self.run_state.value
-        return f"<DurableQueue {state}, {len(self._engine.slots.attempts)} running>"
+        consumer = self._engine.consumer_if_made
+        return f"<DurableQueue {state}, {len(consumer.slots.attempts) if consumer else 0} running>"
 
     # Types and limits
 
@@ -465,7 +473,8 @@ class DurableQueue(QueueBase):
             replace=replace,
             accept=partial(self._accept, run_in),
         )
-        self._engine.note_registered()
+        if consumer := self._engine.consumer_if_made:
+            consumer.note_registered()
 
     def handler(
         self, task_class: type[_Task], **options: Unpack[RegisterOptions]
@@ -495,7 +504,7 @@ class DurableQueue(QueueBase):
         """
         self._engine.check_open()
         check_count(n, "max_concurrent_tasks", at_least=1, at_most=MAX_SLOTS)
-        self._engine.set_slots(n)
+        self._engine.consumer.set_slots(n)
 
     def add_rate_limit(
         self,
@@ -773,7 +782,7 @@ class DurableQueue(QueueBase):
         rule.next_after(self._engine.clock.now())
         options = {"retry_policy": retry_policy} | ({} if priority == 0 else {"priority": priority})
         factory = run_factory(self._engine.drafter, task, options)
-        self._engine.undeclared.note_declared(name)
+        self._engine.consumer.undeclared.note_declared(name)
         if isinstance(factory, StoredTask):
             return _schedule_of(await self._call(SetSchedule(rule, factory, expires_in)), rule)
         run = await schedule_function(self._engine, self._engine.dispatcher, rule, factory, expires_in)
@@ -821,9 +830,11 @@ class DurableQueue(QueueBase):
             Exception: whatever the storage raised. The queue stays idle, and you can start it again.
         """
         self._engine.begin_call()
+        if self._may_live_on and not is_rest_loaded():
+            await self._engine.begin_start(load_rest_aside)
         if self._own_storage is not None:
-            await self._engine.lifecycle.server_wait().retry(self._open_own_storage)
-        await self._engine.lifecycle.start(paused=paused)
+            await self._engine.consumer.lifecycle.server_wait().retry(self._open_own_storage)
+        await self._engine.consumer.lifecycle.start(paused=paused)
 
     async def pause(self) -> None:
         """Start no more tasks until `resume` is called.
@@ -834,7 +845,7 @@ class DurableQueue(QueueBase):
             QueueStateError: the queue is not started, or is a standby.
         """
         self._engine.begin_call()
-        await self._engine.lifecycle.pause()
+        await self._engine.consumer.lifecycle.pause()
 
     async def resume(self) -> None:
         """Start tasks again after `pause`.
@@ -843,7 +854,7 @@ class DurableQueue(QueueBase):
             QueueStateError: the queue is not started, or is a standby.
         """
         self._engine.begin_call()
-        self._engine.lifecycle.resume()
+        self._engine.consumer.lifecycle.resume()
 
     async def stop(self, *, grace: Duration | None = None) -> list[str]:
         """Start no more tasks, and wait for the running ones.
@@ -866,7 +877,7 @@ class DurableQueue(QueueBase):
             QueueStateError: the call comes from a task of this queue.
         """
         self._engine.check_can_wait("stop")
-        return await self._engine.lifecycle.stop(check_optional_delay(grace, "grace"))
+        return await self._engine.stop(check_optional_delay(grace, "grace"))
 
     async def close(self, *, grace: Duration | None = None) -> None:
         """Stop the queue for good, and end its subscriptions. A storage object that you have passed stays open.
@@ -882,7 +893,7 @@ class DurableQueue(QueueBase):
             QueueStateError: the call comes from a task of this queue.
         """
         self._engine.check_can_wait("close")
-        await self._engine.lifecycle.close(check_optional_delay(grace, "grace"))
+        await self._engine.close(check_optional_delay(grace, "grace"))
         if self._own_storage is not None and not self._own_storage.is_kept:
             await self._own_storage.close()
 
@@ -947,8 +958,9 @@ class DurableQueue(QueueBase):
         within = check_delay(within, "within")
         timeout = check_optional_delay(timeout, "timeout")
         self._engine.begin_call()
-        waits = self._engine.waits
-        return await waits.paced(waits.drain(within, timeout, retries=retries))
+        return await self._engine.waits.paced(
+            self._engine.consumer.draining.drain(within, timeout, retries=retries)
+        )
 
     async def wait(self, task_id: str, *, timeout: Duration | None = None) -> StoredTask:
         """Wait until a task has ended in any way, and return its record.
@@ -1548,7 +1560,7 @@ class DurableQueue(QueueBase):
             raise QueueStateError(
                 f"the queue is {self.run_state.value}; report progress to the one that runs the tasks"
             )
-        await self._engine.hand_offs.progress(task_id, fraction, message, reference)
+        await self._engine.consumer.hand_offs.progress(task_id, fraction, message, reference)
 
     # Read
 
@@ -1712,7 +1724,7 @@ class DurableQueue(QueueBase):
         """
         check_name(task_id, "task_id")
         if self._engine.status.is_started or self._engine.storage.consumer_mailbox is None or self.is_closed:
-            return self._engine.progress.find(task_id)
+            return consumer.progress.find(task_id) if (consumer := self._engine.consumer_if_made) else None
         return self._engine.dispatcher.progress_of(task_id)
 
     async def consumer(self) -> Consumer | None:
@@ -1733,7 +1745,9 @@ class DurableQueue(QueueBase):
         from durable_queue._engine.methods.operations import Health
 
         self._engine.binding.bind()
-        return await self._engine.queries.whole_health(await self._engine.dispatcher.ask(Health()))
+        return await self._engine.queries.whole_health(
+            await self._engine.dispatcher.ask(Health()), self._engine.own_health
+        )
 
     async def explain(self, task_id: str) -> durable_queue.Explanation:
         """Return why a task is not running, or how it ended.
@@ -1757,7 +1771,7 @@ class DurableQueue(QueueBase):
         check_name(task_id, "task_id")
         self._engine.binding.bind()
         reply = await self._engine.dispatcher.ask(Explain(task_id))
-        return await explain_with(reply, self._engine.target, explain, task_id)
+        return await explain_with(reply, self._engine, explain, task_id)
 
     async def explain_group(self, group: str) -> durable_queue.GroupExplanation:
         """Return how far a group has come, and what its unfinished tasks wait for.
@@ -1778,7 +1792,7 @@ class DurableQueue(QueueBase):
         check_name(group, "group")
         self._engine.binding.bind()
         reply = await self._engine.dispatcher.ask(ExplainGroup(group))
-        return await explain_with(reply, self._engine.target, explain_group, group)
+        return await explain_with(reply, self._engine, explain_group, group)
 
     @property
     def run_state(self) -> RunState:
@@ -1793,13 +1807,15 @@ class DurableQueue(QueueBase):
     @property
     def background_timers(self) -> list[TimerHandle]:
         """The queue's housekeeping timers, for test tools that move the clock. A `BlockingQueue` lacks this."""
-        polls = (self._engine.timers.poll_timer, self._engine.lifecycle.standby.timer)
-        return [*self._engine.lifecycle.retention.timers, *filter(None, polls)]
+        if (consumer := self._engine.consumer_if_made) is None:
+            return []
+        polls = (consumer.timers.poll_timer, consumer.lifecycle.standby.timer)
+        return [*consumer.lifecycle.retention.timers, *filter(None, polls)]
 
     @property
     def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
         """The last 100 changes that an `AdaptiveConcurrency` has made, oldest first."""
-        tuner = self._engine.slots.tuner
+        tuner = consumer.slots.tuner if (consumer := self._engine.consumer_if_made) else None
         return [] if tuner is None else list(tuner.decisions)
 
     # Shared by the methods
@@ -1809,27 +1825,18 @@ class DurableQueue(QueueBase):
             self._engine.begin_call()
             await self._own_storage.open()
 
-    def _load_ahead(self) -> None:
-        """Load what the methods import late. A service may run out of descriptors, or outlive its installation."""
-        import durable_queue._engine.limits.lanes
-        import durable_queue._engine.methods.bodies
-        import durable_queue._engine.methods.open_requests
-        import durable_queue._engine.methods.replacing
-        import durable_queue.limits
-        import durable_queue.preview  # noqa: F401
-
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
-        self._engine.accept_type(task_type, None if task_type.handler is None else self._runner_for(run_in))
+        self._engine.accept_type(task_type, None if task_type.handler is None else self._place_for(run_in))
 
-    def _runner_for(self, run_in: RunIn) -> Runner | None:
-        if isinstance(run_in, Runner):
+    def _place_for(self, run_in: RunIn) -> Place | None:
+        if isinstance(run_in, Place):
             return run_in
         if run_in == "thread":
             return None
         if run_in == "process":
             from durable_queue._runners.process.pool import ProcessRunner
 
-            pools = (runner for runner in self._engine.runners.all if isinstance(runner, ProcessRunner))
+            pools = (one for one in self._engine.consumer.runners.all if isinstance(one, ProcessRunner))
             options = self._engine.options
             return next(pools, None) or ProcessRunner(
                 options.max_tasks_per_process, options.process_initializer

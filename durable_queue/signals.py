@@ -14,9 +14,9 @@ from datetime import timedelta
 from types import FrameType
 from typing import Any, Self, overload
 
-from durable_queue._engine.attempts.interruptions import asyncio_runner_of
 from durable_queue._util.checks import check_optional_delay
 from durable_queue._util.fork import Process
+from durable_queue._util.loops import asyncio_runner_of
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock, within
 from durable_queue.errors import QueueClosedError, QueueStateError
@@ -221,7 +221,8 @@ class _Stopping:
         self._stopping: asyncio.Task[None] | None = None
 
     def _notice_signal(self) -> None:
-        engine_of(self._queue).interruptions.notice_signal(is_ctrl_c=signal.SIGINT in self._receiver.signals)
+        if consumer := engine_of(self._queue).consumer_if_made:
+            consumer.interruptions.notice_signal(is_ctrl_c=signal.SIGINT in self._receiver.signals)
 
     @property
     def received(self) -> signal.Signals | None:

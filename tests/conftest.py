@@ -201,7 +201,7 @@ def long_query_timeout(request, monkeypatch):
 @pytest.fixture(autouse=True)
 def long_patience(monkeypatch):
     """Put off the warning of S12.6 about the fake clock. A loaded machine may take five seconds to start a process."""
-    monkeypatch.setattr("durable_queue._engine.methods.standstill.PATIENCE", 120.0)
+    monkeypatch.setattr("durable_queue._engine.lifecycle.standstill.PATIENCE", 120.0)
 
 
 @pytest.fixture(scope="session")

@@ -6,6 +6,10 @@ may hold pickled calls and outcomes during an upgrade.
 
 FORMER_NAMES = {
     "durable_queue._engine.events.subscriptions": "durable_queue._engine.subscriptions",
+    "durable_queue._engine.handlers.backend": "durable_queue._engine.attempts.backend",
+    "durable_queue._engine.handlers.context": "durable_queue._engine.attempts.context",
+    "durable_queue._engine.handlers.middleware": "durable_queue._engine.attempts.middleware",
+    "durable_queue._engine.handlers.running_step": "durable_queue._engine.attempts.running_step",
     "durable_queue._engine.registry.arguments": "durable_queue._engine.arguments",
     "durable_queue._options.enqueue": "durable_queue._options",
     "durable_queue._options.register": "durable_queue._register_options",
@@ -18,7 +22,7 @@ FORMER_NAMES = {
     "durable_queue.functions._methods": "durable_queue._methods",
     "durable_queue.storage._ordering": "durable_queue._ordering",
 }
-"""By the present name of a module, its name in releases 0.4.0 and 0.5.0. Digests go on using that name."""
+"""By the present name of a module, its name in earlier releases. Digests go on using that name."""
 
 PRESENT_NAMES = {
     **{former: present for present, former in FORMER_NAMES.items()},

@@ -34,7 +34,6 @@ from durable_queue.errors import (
     TaskStateError,
     why_not_stored,
 )
-from durable_queue.events import TaskEnqueued
 from durable_queue.storage import freeze, thaw
 from durable_queue.storage._ordering import dependencies_first
 from durable_queue.tasks import StoredTask, TaskStatus, predecessors_of
@@ -131,7 +130,7 @@ async def admit(
     """
     if len(drafts) == 1 and not ids_may_repeat and _stands_alone(draft := drafts[0]):
         record = _numbered(tx, draft, created_at, await tx.take_sequences(), drafts)
-        return {draft.name: tx.put(record, TaskEnqueued).id}
+        return {draft.name: tx.put(record, "enqueued").id}
     if drafts and drafts[0].is_keyed and (stored_ids := await _find_keyed_graph(tx, drafts)):
         return stored_ids
     keyed = {draft.record.id for draft in drafts if draft.record.key is not None}
@@ -291,7 +290,7 @@ class _Admission:
     def put_independent(self) -> None:
         """Put records of which none has a dependency."""
         for record in self._records.values():
-            self._tx.put(record, TaskEnqueued)
+            self._tx.put(record, "enqueued")
 
     async def put_graph(self, idle: Mapping[str, DependencyState]) -> None:
         """Put records of which some have dependencies."""
@@ -436,7 +435,7 @@ async def _put_graph(
         verdict = evaluate(record, states)
         if verdict is not Verdict.RELEASE:
             record = changed(record, status=TaskStatus.WAITING)
-        tx.put(record, TaskEnqueued)
+        tx.put(record, "enqueued")
         if isinstance(verdict, Blocked) and not await outlast(tx, record):
             record = end_blocked(tx, record, verdict)
         states[record.id] = state_of(record.id, record)

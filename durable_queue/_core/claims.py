@@ -15,7 +15,6 @@ from durable_queue._core.precedence import may_have_to_wait
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import WaitingLines
-from durable_queue.events import TaskStarted
 from durable_queue.outcomes import Completed
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
@@ -276,7 +275,7 @@ def claim(tx: Transaction, task: StoredTask) -> StoredTask:
     """Claim one task and return its running record."""
     if task.schedule is not None:
         tx.used_runs.append((task.schedule, task))
-    return tx.put(transitions.claim(task, tx.now), TaskStarted)
+    return tx.put(transitions.claim(task, tx.now), "started")
 
 
 async def _ready_types(tx: Transaction) -> set[str]:

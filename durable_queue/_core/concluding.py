@@ -8,11 +8,10 @@ import attrs
 
 from durable_queue._core import transitions
 from durable_queue._core.failures import interrupted_failure, is_stopped, parked_failure
-from durable_queue._core.transaction import Transaction
+from durable_queue._core.transaction import EventKind, Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util.checks import storable
 from durable_queue.clock import MAX_WAIT, later
-from durable_queue.events import QueueEvent, TaskHandedOff, TaskPostponed, TaskRetryScheduled
 from durable_queue.outcomes import (
     Completed,
     Failed,
@@ -67,7 +66,7 @@ def conclude(
         if outcome.entry is not None and not task.cancel_requested:
             tx.entries[task.id] = [*filter(None, [outcome.folders_entry]), outcome.entry]
         return tx.finish(record, outcome.duration)
-    event: type[QueueEvent] | None = TaskRetryScheduled
+    event: EventKind | None = "retry_scheduled"
     duration: timedelta | None = None
     match outcome:
         case Failed(duration=duration):
@@ -87,9 +86,9 @@ def conclude(
         case Postponed() if task.cancel_requested:
             record = transitions.cancel(task, at)
         case Postponed(duration=duration):
-            record, event = transitions.postpone(task, outcome.until, at), TaskPostponed
+            record, event = transitions.postpone(task, outcome.until, at), "postponed"
         case HandedOff():
-            record, event = transitions.hand_off(task, outcome.reference, outcome.deadline, at), TaskHandedOff
+            record, event = transitions.hand_off(task, outcome.reference, outcome.deadline, at), "handed_off"
             if task.cancel_requested:
                 # The reference stays on the record, so that a late report is recognised (S9.3).
                 record = transitions.cancel(record, at)

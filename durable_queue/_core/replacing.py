@@ -17,7 +17,6 @@ from durable_queue._core.transitions import changed
 from durable_queue.capabilities import Capability
 from durable_queue.clock import later
 from durable_queue.errors import TaskAlreadyExistsError, TaskStateError
-from durable_queue.events import TaskEnqueued
 from durable_queue.tasks import StoredTask, TaskStatus
 
 NO_STARTS = (
@@ -74,7 +73,7 @@ async def _add(tx: Transaction, call: StoredTask, *, has_holder: bool) -> str:
         # Behind all of them, because the last may be cancelled while the one before it still runs.
         ids = [holder.id for holder in await tx.key_holders(str(call.deduplication_key))]
         task = changed(as_successor(tx, task, ids), status=TaskStatus.WAITING)
-    return tx.put(task, TaskEnqueued).id
+    return tx.put(task, "enqueued").id
 
 
 async def _check_independent(tx: Transaction, task: StoredTask) -> None:

@@ -17,7 +17,6 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue.clock import later
 from durable_queue.errors import CorruptRecordError, TaskStateError
-from durable_queue.events import TaskEnqueued
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask, TaskStatus, format_instant
 
@@ -76,7 +75,7 @@ async def set_up(
         failures=(),
     )
     if current is None:
-        tx.put(run, TaskEnqueued)
+        tx.put(run, "enqueued")
     elif run != current or any(getattr(run, name) != getattr(current, name) for name in _CALL):
         run = changed(run, updated_at=tx.now)
         tx.put(run)
@@ -151,7 +150,7 @@ async def add_extra_run(tx: Transaction, rule: ScheduleRule, run: StoredTask, ex
         last_failure=None,
         failures=(),
     )
-    return tx.put(extra, TaskEnqueued).id
+    return tx.put(extra, "enqueued").id
 
 
 async def plan_next_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) -> None:
@@ -169,7 +168,7 @@ async def plan_next_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) 
             # Another queue, with a count of its own, may have made the run.
             sequence = await tx.take_sequences(above=run.sequence)
             tx.put(
-                _next_run(rule, changed(run, id=next_id, sequence=sequence), tx.now, factories), TaskEnqueued
+                _next_run(rule, changed(run, id=next_id, sequence=sequence), tx.now, factories), "enqueued"
             )
 
 

@@ -6,11 +6,10 @@ import types
 from collections.abc import Awaitable, Collection, Generator, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple, TypeAlias
 
 import attrs
 
-from durable_queue import events
 from durable_queue._core.places import Places
 from durable_queue._core.reads import Reads
 from durable_queue._core.sequences import Sequences
@@ -18,7 +17,6 @@ from durable_queue._core.transitions import changed, was_claimed
 from durable_queue.capabilities import Answer, CacheEntry, ForgetSteps, SaveEntry
 from durable_queue.changes import Change, Delete, KnownDependents, Preconditions, Save, TaskChange, Update
 from durable_queue.errors import CorruptRecordError, TaskNotFoundError
-from durable_queue.events import QueueEvent, TaskCancelled, TaskCompleted, TaskEnqueued, TaskFailed
 from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import TaskFilter
@@ -32,13 +30,18 @@ CHECKPOINT_EVERY = 64
 READ_BATCH = 500
 """How many records are read by id at once."""
 
-Entry: TypeAlias = tuple[str, StoredTask | None, type[QueueEvent] | None, timedelta | None]
-"""One change: the id, the new record or None for a deletion, the class of its event, and the attempt's duration."""
+EventKind: TypeAlias = Literal[
+    "enqueued", "started", "completed", "failed", "cancelled", "retry_scheduled", "postponed", "handed_off"
+]
+"""What has happened to a task. The event itself is made only for a subscriber."""
 
-_FINAL_EVENTS = {
-    TaskStatus.COMPLETED: TaskCompleted,
-    TaskStatus.FAILED: TaskFailed,
-    TaskStatus.CANCELLED: TaskCancelled,
+Entry: TypeAlias = tuple[str, StoredTask | None, EventKind | None, timedelta | None]
+"""One change: the id, the new record or None for a deletion, the kind of its event, and the attempt's duration."""
+
+_FINAL_EVENTS: dict[TaskStatus, EventKind] = {
+    TaskStatus.COMPLETED: "completed",
+    TaskStatus.FAILED: "failed",
+    TaskStatus.CANCELLED: "cancelled",
 }
 
 
@@ -152,11 +155,11 @@ class Transaction:
     # Changes
 
     def put(
-        self, task: StoredTask, event: type[QueueEvent] | None = None, duration: timedelta | None = None
+        self, task: StoredTask, event: EventKind | None = None, duration: timedelta | None = None
     ) -> StoredTask:
         """Change a record and return it; with the event `TaskEnqueued` it is a new one."""
         task_id = task.id
-        if event is TaskEnqueued:
+        if event == "enqueued":
             self.new.add(task_id)
         before = self.records.get(task_id)
         if task.depends_on and (before is None or before.depends_on is not task.depends_on):
@@ -253,14 +256,6 @@ class Transaction:
     def preconditions(self) -> Preconditions | None:
         """Return what the write relies on, or None."""
         return self.reads.preconditions(self.records, self.new, self._by_key)
-
-    def events(self, wanted: tuple[type[QueueEvent], ...] = (QueueEvent,)) -> list[QueueEvent]:
-        """Return the events of some classes, to publish after the write, in causal order."""
-        return [
-            _event(kind, task, duration, self.now)
-            for _, task, kind, duration in self.journal
-            if kind is not None and task is not None and issubclass(kind, wanted)
-        ]
 
     async def stored_ids(self) -> set[str]:
         """Return the ids whose change the storage has: a write that has raised may have been carried out."""
@@ -413,37 +408,3 @@ class Transaction:
         for task_id in changed_ids:
             found[task_id] = self.records[task_id]
         return [task for task in found.values() if task is not None]
-
-
-def _event(kind: type[QueueEvent], task: StoredTask, duration: timedelta | None, now: datetime) -> QueueEvent:
-    """Make an event from the record that its change has left."""
-    about: dict[str, Any] = {"task_id": task.id, "task_type": task.type, "at": task.updated_at}
-    failure, due = task.last_failure, task.next_attempt_at or task.updated_at
-    match kind:
-        case events.TaskEnqueued:
-            return TaskEnqueued(task_id=task.id, task_type=task.type, at=now)
-        case events.TaskStarted:
-            return events.TaskStarted(**about, attempt=task.attempts)
-        case events.TaskCompleted:
-            return TaskCompleted(
-                **about,
-                attempt=task.attempts,
-                duration=duration,
-                result=task.result_text,
-                skipped=task.skipped,
-            )
-        case events.TaskFailed if failure:
-            return TaskFailed(**about, attempt=task.attempts, failure=failure, duration=duration)
-        case events.TaskCancelled:
-            return TaskCancelled(**about, failure=failure)
-        case events.TaskRetryScheduled if failure:
-            # A requeued task is pending, with one attempt less.
-            attempt = task.attempts + (task.status is TaskStatus.PENDING)
-            return events.TaskRetryScheduled(
-                **about, attempt=attempt, failure=failure, next_attempt_at=due, duration=duration
-            )
-        case events.TaskPostponed:
-            return events.TaskPostponed(**about, next_attempt_at=due, duration=duration)
-        case events.TaskHandedOff if task.hand_off_reference:
-            return events.TaskHandedOff(**about, attempt=task.attempts, reference=task.hand_off_reference)
-    raise AssertionError(f"a {task.status.value} task has no {kind.__name__}")

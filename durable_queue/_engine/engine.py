@@ -1,48 +1,49 @@
-"""Assembles the engine of one queue.
+"""Assembles the engine of one queue, which has two halves.
 
-An engine has two layers. The lower one is `Parts`, in `loop/parts.py`, which keeps the state. For example, `status`
-says whether the queue is started, `lock` whether it has the consumer lock, and `slots` holds the running attempts.
+**The client's half** is what every queue has. It enqueues, reads, waits and sends requests. Its state is in
+`ClientParts`. This module adds what acts on that state: `writer` writes the transactions, and `dispatcher`, `queries`
+and `waits` serve the methods of `DurableQueue`.
 
-This module adds the upper layer, which acts on that state:
+**The consumer's half** claims tasks, runs attempts, keeps the timers and uses the cache. `consumer.py` assembles it. It
+is made when the queue first starts or takes the lock, so a program that only enqueues never loads its modules. It then
+stays for the life of the queue.
 
-- `worker` decides which outcomes and claims to write, and `writer` writes them together with the public calls.
-- `dispatcher`, `queries`, `waits` and `hand_offs` serve the methods of `DurableQueue`.
-- `lifecycle` starts and stops the queue.
-
-No part assigns to an attribute of another. The lower layer reaches the upper one only through three abstract
-methods, and through callbacks that are registered with it.
+The consumer's half uses the client's freely. The other way round there are three seams: `Work` for the writer, `Target`
+for the operations, and this module. No part assigns to an attribute of another.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import threading
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractContextManager, nullcontext
+from datetime import timedelta
+from typing import TYPE_CHECKING
 
-from durable_queue._engine.attempts.attempt import Attempt
-from durable_queue._engine.attempts.local import calling_task
-from durable_queue._engine.attempts.middleware import check_synchronous
-from durable_queue._engine.attempts.runner import Runner
-from durable_queue._engine.lifecycle.exits import prepare_exit
-from durable_queue._engine.lifecycle.lifecycle import Lifecycle
-from durable_queue._engine.loop.claimer import Claimer
-from durable_queue._engine.loop.parts import Options, Parts
-from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.client.binding import Binding
+from durable_queue._engine.client.parts import Options
+from durable_queue._engine.client.reminder import StartReminder
+from durable_queue._engine.client.writer import Writer
+from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.middleware import check_synchronous
 from durable_queue._engine.methods.dispatch import Dispatcher
-from durable_queue._engine.methods.handoffs import HandOffs
 from durable_queue._engine.methods.operation_base import Target
+from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.tree_counts import TreeCounts
 from durable_queue._engine.methods.waits import Waits
-from durable_queue._engine.notices import WAITS_FOR_DEFAULT_SLOT
 from durable_queue._engine.registry.task_type import TaskType
-from durable_queue._engine.runner_host import EngineHost
-from durable_queue._util.loops import call_in
+from durable_queue._engine.run_status import Move, Phase
+from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.storage import Capability, QueueStorage
 
+if TYPE_CHECKING:
+    from durable_queue._engine.consumer import ConsumerHalf
 
-class Engine(Parts):
+
+class Engine(Target):
     """All parts of one queue. Code outside `DurableQueue` gets it from `durable_queue.queue.engine_of`."""
 
     def __init__(
@@ -50,20 +51,52 @@ class Engine(Parts):
     ) -> None:
         # The queue must not be collected while its engine works, because its finalizer might close the storage.
         self._owner = owner
-        super().__init__(storage, options, register)
-        self.worker = worker = Worker(self, Claimer(self))
-        self.writer = writer = Writer(self, worker)
+        super().__init__(storage, options)
+        self.writer = writer = Writer(self, on_borrowed=lambda: self.consumer)
+        self.binding = Binding(writer)
+        self.reminder = StartReminder(self)
 
         self.tree_counts = TreeCounts(self.storage)
         self.queries = Queries(self, writer)
-        self.hand_offs = HandOffs(self, writer)
-        self.waits = Waits(self, writer, worker)
-        self.target = Target(self, writer, self.queries, self.hand_offs, self.waits)
-        self.dispatcher = Dispatcher(self, writer, self.target)
-        self._host = EngineHost(self, self.hand_offs)
+        self.waits = Waits(self, self._watching)
+        self.outdated_calls = OutdatedCalls(self)
+        self.dispatcher = Dispatcher(self)
 
-        self.lifecycle = Lifecycle(self, writer, worker, self.dispatcher, self.waits)
-        self.binding = self.lifecycle.binding
+        self._register = register
+        self._consumer: ConsumerHalf | None = None
+        self._making = threading.Lock()
+        self._closing: asyncio.Task[None] | None = None
+
+    # The consumer's half
+
+    @property
+    def consumer(self) -> ConsumerHalf:
+        return self._consumer or self._make_consumer()
+
+    @property
+    def consumer_if_made(self) -> ConsumerHalf | None:
+        return self._consumer
+
+    def _make_consumer(self) -> ConsumerHalf:
+        from durable_queue._engine.consumer import ConsumerHalf  # noqa: PLC0415 - see the top of this module
+
+        with self._making:
+            if self._consumer is None:
+                consumer = ConsumerHalf(self, self.dispatcher, self.binding, self.reminder, self._register)
+                self.writer.add_worker(consumer.worker)
+                self._consumer = consumer
+            return self._consumer
+
+    def _take_requests(self) -> None:
+        # A caller often has several requests, so the storage is asked more often for a while.
+        self.consumer.timers.hurry()
+        self.dispatcher.notice_requests()
+
+    def _claim_again(self) -> None:
+        self.consumer.timers.wake_to_claim_threadsafe()
+
+    def _watching(self, ids: Collection[str]) -> AbstractContextManager[None]:
+        return self.consumer.watching(ids) if isinstance(self.clock, FakeQueueClock) else nullcontext()
 
     # What a public method checks first
 
@@ -82,8 +115,8 @@ class Engine(Parts):
     def begin_enqueue(self) -> None:
         """Do what `begin_call` does, for a call that stores tasks."""
         self.begin_call()
-        if self.lifecycle.reminder.awaits_enqueue:
-            self.lifecycle.reminder.arm()
+        if self.reminder.awaits_enqueue:
+            self.reminder.arm()
 
     def check_open(self) -> None:
         """Raise QueueClosedError if the queue is closed."""
@@ -94,15 +127,19 @@ class Engine(Parts):
         """Raise QueueStateError if a method that waits for handlers would wait for ever."""
         if self.binding.is_forked:
             self.binding.process.check()
-        if calling_task(self.progress) is not None:
+        if self._consumer is not None and self._consumer.is_called_by_handler:
             raise QueueStateError(
                 f"{method} was called from inside a handler of the same queue, which it would wait for; "
                 "enqueue a task that depends on the other one, or call it from outside"
             )
 
+    def can_block(self) -> bool:
+        """Whether the event loop may be blocked for a moment, because no handler and no stop needs it."""
+        return self._consumer is None or self._consumer.lifecycle.can_block()
+
     # Registration
 
-    def accept_type(self, task_type: TaskType, runner: Runner | None) -> None:
+    def accept_type(self, task_type: TaskType, place: Place | None) -> None:
         """Prepare the parts for a type that is being registered, or raise if this queue cannot run it."""
         if task_type.cache and Capability.CACHE not in self.storage.capabilities:
             on, off = ("cache_by", "cache_by=None") if task_type.cache_by else ("cache=True", "cache=False")
@@ -113,42 +150,62 @@ class Engine(Parts):
             raise TypeError(f"{task_type.name!r} has {on}, and {refusal}")
         if task_type.is_plain:
             check_synchronous(self.hooks.middleware, task_type.name)
-        if runner is not None:
-            if not task_type.is_plain:
-                raise TypeError(
-                    "run_in is for plain functions; a coroutine function runs in the queue's event loop"
-                )
-            if runner.watches_hand_offs:
-                # A call on a cluster holds no slot, so one slot is enough for any `max_concurrent`.
-                task_type.notices.given.add(WAITS_FOR_DEFAULT_SLOT.topic)
-            if self.pacer is not None and runner.watches_hand_offs:
-                # Nobody can tell when a call on a cluster works, so a simulation runs it in a thread.
-                runner = None
-            else:
-                runner.check(self._host, task_type)
+        if place is not None and not task_type.is_plain:
+            raise TypeError(
+                "run_in is for plain functions; a coroutine function runs in the queue's event loop"
+            )
+        runner = None if place is None else self.consumer.checked_runner(task_type, place)
         self.limiter.add_type(task_type)
-        self.runners.assign(task_type.name, runner, self._host)
-        self.services.cache.note_type(task_type)
+        if self._consumer is not None:
+            self._consumer.add_type(task_type, runner)
 
-    def note_registered(self) -> None:
-        """Have a started queue run the tasks of a type that was just registered; safe to call from any thread."""
-        if self.status.is_started and self.status.loop is not None:
-            call_in(self.status.loop, self._start_runners)
-        # Parked tasks may be of this type.
-        self.timers.ask_for_housekeeping()
-        self.timers.wake_to_claim_threadsafe()
+    # Start, stop and close. `lifecycle` has what these do in a consumer.
 
-    def _start_runners(self) -> None:
-        if self.status.is_started:
-            self.runners.start()
+    async def begin_start(self, loading: Callable[[], Awaitable[None]]) -> None:
+        """Wait until the modules of a consumer are loaded."""
+        if self.status.phase is not Phase.IDLE:
+            return
+        # The queue counts as starting, so that a stop waits for this start and a second start is refused.
+        self.status.move(Move.BEGIN_START)
+        try:
+            await loading()
+        finally:
+            self.status.move(Move.LEAVE_START)
+            self.notifier.check_conditions()
 
-    # What the lower layer calls
+    def notice_stop(self) -> None:
+        """Note that the caller, in any thread, is about to stop the queue."""
+        if self._consumer is not None:
+            self._consumer.lifecycle.notice_stop()
 
-    def _wake(self) -> None:
-        self.writer.wake()
+    async def stop(self, grace: timedelta | None) -> list[str]:
+        """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks."""
+        if self._consumer is not None or self.status.is_starting:
+            return await self.consumer.lifecycle.stop(grace)
+        if not self.writer.is_idle:
+            self.binding.bind()
+        self.reminder.cancel()
+        self.dispatcher.stop()
+        self.binding.unbind()
+        return []
 
-    def _take_requests(self) -> None:
-        self.dispatcher.notice_requests()
+    async def close(self, grace: timedelta | None) -> None:
+        """Stop, then end the event streams and the waits."""
+        self.notice_stop()
+        if self.status.phase is not Phase.IDLE or not self.writer.is_idle:
+            self.binding.bind()
+        if self._closing is None:
+            self.status.begin_close()
+            self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
+        elif grace is not None:
+            await self.stop(grace)
+        if not self.status.is_closed:
+            await asyncio.shield(self._closing)
 
-    def _prepare_exit(self, attempt: Attempt) -> Awaitable[bool]:
-        return prepare_exit(self, self.writer, attempt)
+    async def _close(self, grace: timedelta | None) -> None:
+        try:
+            await self.stop(grace)
+            await self.dispatcher.close()
+        finally:
+            self.status.end_close()
+            self.notifier.close()

@@ -18,7 +18,7 @@ An application sees fewer states than there are phases: `RunState` has no value 
 value for the whole of a stop.
 
 Closing is a separate, one-way matter. A queue is open, then closing, then closed, and it stops while it is closing.
-How the queue has the consumer lock is separate too; see `loop/consumer_lock.py`.
+How the queue has the consumer lock is separate too; see `client/consumer_lock.py`.
 """
 
 from __future__ import annotations
@@ -101,13 +101,14 @@ class RunStatus:
         may_call_handlers: whether a claim that has just been stored gets its handler called, and not requeued.
         is_closing: whether `close` has been called. It stays true.
         is_closed: whether `close` has ended.
+        survives_exits: whether a handler's SystemExit only fails its attempt, and does not end the event loop.
         loop: the event loop in which the worker was last started, or None.
         process: the process in which the worker was last started.
         recovery: what the last start has recovered, or None.
     """
 
     def __init__(self) -> None:
-        self.is_closing = self.is_closed = False
+        self.is_closing = self.is_closed = self.survives_exits = False
         self.loop: asyncio.AbstractEventLoop | None = None
         self.process = Process.current
         self.recovery: RecoveryReport | None = None
@@ -123,6 +124,10 @@ class RunStatus:
     def note_recovery(self, report: RecoveryReport) -> None:
         """Keep the report of a start."""
         self.recovery = report
+
+    def set_survives_exits(self, *, survives: bool) -> None:
+        """Choose whether a handler's SystemExit only fails its attempt from now on."""
+        self.survives_exits = survives
 
     def begin_close(self) -> None:
         """Note that `close` has been called."""

@@ -11,6 +11,7 @@ from datetime import timedelta
 from typing import TypeVar
 
 from durable_queue._core.failures import trace_of
+from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.simulation import Pacer, resting
 from durable_queue._util.checks import STACK_TRACE_LIMIT, storable
@@ -22,7 +23,6 @@ from durable_queue.errors import (
     RecordLockedError,
     StorageError,
 )
-from durable_queue.events import QueueEvent, QueueStorageFailure
 from durable_queue.storage import QueueStorage
 
 logger = logging.getLogger("durable_queue")
@@ -30,6 +30,9 @@ logger = logging.getLogger("durable_queue")
 
 LOG_RESET_AFTER = timedelta(minutes=1)
 """The time without a failure after which the log counts from one again, so that an intermittent fault counts as one."""
+
+MAX_WRITE_FAILURES = 3
+"""How often a write of the worker may fail before other tasks start ahead of it."""
 
 _T = TypeVar("_T")
 
@@ -40,7 +43,7 @@ class Faults:
     Args:
         clock: what the delay is measured by.
         delay: how long to wait after a failure.
-        emit: publishes an event.
+        notifier: publishes the events.
         hooks: their observer sees each failure.
         pacer: that of a queue in simulated time.
 
@@ -55,7 +58,7 @@ class Faults:
         self,
         clock: QueueClock,
         delay: timedelta,
-        emit: Callable[[QueueEvent], None],
+        notifier: Notifier,
         hooks: Hooks,
         pacer: Pacer | None = None,
     ) -> None:
@@ -63,7 +66,7 @@ class Faults:
         self.is_failing = False
         self._clock = clock
         self.delay = delay
-        self._emit = emit
+        self._notifier = notifier
         self.consecutive = 0
         self.fault = "other"
         self.is_for_task = False
@@ -140,16 +143,10 @@ class Faults:
         _clear_tracebacks(error)
         if self._hooks.observer is not None:
             self._hooks.observer.storage_failed(operation, error)
-        self._emit(
-            QueueStorageFailure(
-                at=self._clock.now(),
-                operation=operation,
-                error=error,
-                traceback=trace,
-                consecutive=consecutive,
-                is_final=is_final,
+        if subscribers := self._notifier.subscribers:
+            subscribers.storage_failed(
+                operation=operation, error=error, traceback=trace, consecutive=consecutive, is_final=is_final
             )
-        )
 
     def clear(self, *, wrote: bool, quiet: bool) -> None:
         """Record a successful storage call.

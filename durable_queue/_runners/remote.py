@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import cattrs
 
 from durable_queue._core.failures import trace_of
-from durable_queue._engine.attempts.backend import Backend, HandlerReturn, current_backend, exit_error
-from durable_queue._engine.attempts.context import call_handler
-from durable_queue._engine.attempts.middleware import Middleware, call_inside
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import last_unused
-from durable_queue._engine.attempts.runner import RaisedElsewhere, RemoteProcess
+from durable_queue._engine.attempts.runner import RaisedElsewhere
+from durable_queue._engine.handlers.backend import Backend, HandlerReturn, current_backend, exit_error
+from durable_queue._engine.handlers.context import call_handler
+from durable_queue._engine.handlers.elsewhere import RemoteProcess
+from durable_queue._engine.handlers.middleware import Middleware, call_inside
 from durable_queue._engine.notices import Notice, output_is_unused
 from durable_queue._engine.registry.arguments import Arguments
 from durable_queue._engine.registry.reported_results import check_reported

@@ -41,3 +41,9 @@ def run_sync(coroutine: Coroutine[Any, Any, _T]) -> _T:
         except StopIteration as stop:
             value: _T = stop.value
             return value
+
+
+def asyncio_runner_of(handler: Any) -> asyncio.Runner | None:
+    """Return the runner of `asyncio.run` if this signal handler is its own."""
+    owner = getattr(getattr(handler, "func", None), "__self__", None)
+    return owner if isinstance(owner, asyncio.Runner) else None

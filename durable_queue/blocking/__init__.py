@@ -21,10 +21,11 @@ from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 import durable_queue
-from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.handlers.context import TaskContext
 from durable_queue._engine.methods.register import RegisterOptions, handler_decorator
 from durable_queue._engine.methods.waits import MIN_READ_SECONDS
 from durable_queue._engine.simulation import default_clock, simulation_of
+from durable_queue._loading import load_rest
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
 from durable_queue._own_storage import storage_at
 from durable_queue._util.checks import check_name, check_optional_delay
@@ -170,9 +171,9 @@ class BlockingQueue:
         # A standby is usually part of a web worker, which would go on without its queue. The next worker would then
         # take the same task over, and lose its queue too.
         engine = engine_of(self.asynchronous)
-        engine.services.set_survives_exits(survives=engine.options.standby)
+        engine.status.set_survives_exits(survives=engine.options.standby)
         if self._storage is not storage:
-            engine.lifecycle.reminder.enable()
+            engine.reminder.enable()
         self._variables = contextvars.copy_context()
         self._is_closed = False
         self._thread: LoopThread | None = None
@@ -214,7 +215,7 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         # The pauses are outside the lock, so that other calls get their own errors at once.
-        thread = engine_of(queue).lifecycle.server_wait().retry_blocking(self._open)
+        thread = engine_of(queue).consumer.lifecycle.server_wait().retry_blocking(self._open)
         try:
             # Do not use the caller's context variables. A web application starts its queue inside the request of its
             # first visitor.
@@ -236,7 +237,7 @@ class BlockingQueue:
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
         # Only this thread sees its KeyboardInterrupt.
-        engine_of(self.asynchronous).lifecycle.notice_stop()
+        engine_of(self.asynchronous).notice_stop()
         queue, thread = self.asynchronous, self._thread
         if thread is None or not thread.is_open:
             return []
@@ -258,7 +259,7 @@ class BlockingQueue:
             Exception: the storage could not be closed.
         """
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
-        engine_of(self.asynchronous).lifecycle.notice_stop()
+        engine_of(self.asynchronous).notice_stop()
         with self._lock:
             if self._thread is not None:
                 # Completes an opening that was interrupted. If it fails, there is nothing to close.
@@ -302,9 +303,12 @@ class BlockingQueue:
         engine, database = engine_of(self.asynchronous), file_of(self._storage)
         duty = None if database is None else background_worker(database)
 
+        load_rest()
+        consumer = engine.consumer
+
         async def work() -> None:
             engine.binding.bind()
-            parts = engine, engine.writer, engine.worker, engine.lifecycle, engine.waits
+            parts = consumer, engine.writer, consumer.worker, consumer.lifecycle, engine.waits
             with as_worker(database) as report, nullcontext() if duty is None else duty.on_duty():
                 await UntilDone(*parts, schedules=schedules, duty=duty).run(
                     report if duty is None else duty.report
@@ -429,7 +433,7 @@ class BlockingQueue:
     def progress(self) -> dict[str, ProgressReport]:
         """See `DurableQueue.progress`."""
         queue, thread = self.asynchronous, self._open()
-        latest = None if self._asks_consumer else Fallback(engine_of(queue).progress.latest)
+        latest = None if self._asks_consumer else Fallback(engine_of(queue).latest_progress)
         return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
@@ -572,9 +576,10 @@ class BlockingQueue:
         if any(isinstance(one, KeyboardInterrupt) for one in exc_info):
             engine = engine_of(self.asynchronous)
             # First, because the signal may be making handlers fail right now (S7.10).
-            engine.lifecycle.notice_stop()
-            with suppress(QueueClosedError):
-                self._call_sync(partial(warn_if_wait_lasts, engine.slots))
+            engine.notice_stop()
+            if consumer := engine.consumer_if_made:
+                with suppress(QueueClosedError):
+                    self._call_sync(partial(warn_if_wait_lasts, consumer.slots))
         self.close(grace=self._stop_grace)
 
     @property
@@ -617,7 +622,7 @@ class BlockingQueue:
         if not isinstance(self._clock, SystemQueueClock):
             # A blocked caller can only watch a deadline in real time.
             return None
-        return InlineCalls(self._clock, engine_of(self.asynchronous).lifecycle.can_block)
+        return InlineCalls(self._clock, engine_of(self.asynchronous).can_block)
 
     def _undo_open(self, thread: LoopThread) -> None:
         """End the thread after a failed start, unless another call has used it."""

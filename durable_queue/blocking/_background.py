@@ -28,7 +28,8 @@ from pathlib import Path
 
 import attrs
 
-from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, Duty
+from durable_queue._engine.client.holders import LOCK_POLL_SECONDS
+from durable_queue._engine.lifecycle.until_done import Duty
 from durable_queue.blocking._loaded_files import LoadedFiles
 from durable_queue.blocking._worker_command import WorkerCommand, current_folder
 from durable_queue.blocking._worker_log import WorkerLog

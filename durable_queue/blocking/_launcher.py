@@ -16,7 +16,7 @@ from pathlib import Path
 
 import attrs
 
-from durable_queue._engine.lifecycle.until_done import LOCK_POLL_SECONDS, is_leaving, runs_tasks
+from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
 from durable_queue.blocking._worker_command import (
     WorkerCommand,
     current_folder,

@@ -12,7 +12,6 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util import json_text
-from durable_queue.events import TaskEnqueued
 from durable_queue.script import _marks as marks
 from durable_queue.script._dropped import calls_to_forget
 from durable_queue.script._keys import keys_to_keep
@@ -53,7 +52,7 @@ async def replace_by_placeholder(
         sequence=await tx.take_sequences(),
         metadata={marks.ENTRY: marks.mark_for(identity), OWN_METADATA: record.to_text()},
     )
-    tx.put(placeholder, TaskEnqueued)
+    tx.put(placeholder, "enqueued")
 
 
 async def move_into_root(tx: Transaction, record: Record) -> None:

@@ -34,8 +34,8 @@ _ANSWER_WITHIN = 1.0
 
 
 class _AsynchronousQueue(DurableQueue):
-    def _load_ahead(self) -> None:
-        """Load nothing: a script is short-lived, and would pay for these modules at every start."""
+    # A script is short-lived, and would pay at every start for modules that it does not use.
+    _may_live_on = False
 
 
 class ScriptQueue(BlockingQueue):
@@ -67,11 +67,11 @@ class Internals:
         # An attempt sets `_is_asked` to wake the caller's thread.
         # That thread sets `_has_answered` with its next call into the loop.
         self._is_asked, self._has_answered = asyncio.Event(), asyncio.Event()
-        self._engine.interruptions.ask_main_thread = self._ask_caller
+        self._engine.consumer.interruptions.ask_main_thread = self._ask_caller
 
     def write_cache_lines_with(self, say: Callable[[str], None]) -> None:
         """Have the cache write why calls run again with this function, instead of to the log."""
-        self._engine.services.cache.say = say
+        self._engine.consumer.services.cache.say = say
 
     def log_only_first_failures(self) -> None:
         """Have the log warn only about the first failure of each function and error class."""
@@ -124,13 +124,13 @@ class Internals:
         """Return which of some completed, cached tasks would not get the same result from the cache now."""
         engine = self._engine
         return self._queue.call(
-            engine.services.cache.compare(tasks, partial(argument_results, engine.storage))
+            engine.consumer.services.cache.compare(tasks, partial(argument_results, engine.storage))
         )
 
     @property
     def is_storage_failing(self) -> bool:
         """Whether the queue is waiting out a failure of its storage."""
-        return bool(self._engine.faults.consecutive or self._engine.failed.by_task)
+        return bool(self._engine.faults.consecutive or self._engine.consumer.failed.by_task)
 
     def drain(self, *, within: float, timeout: float) -> DrainResult:
         """Drain the queue; raise TimeoutError sooner if an attempt asks whether the caller has seen Ctrl+C.
@@ -199,7 +199,7 @@ class Internals:
         stops = [asyncio.ensure_future(queue.stop(grace=grace))]
         try:
             while not await self._ends_soon(stops[-1]):
-                running = len(self._engine.slots.running)
+                running = len(self._engine.consumer.slots.running)
                 if running and not has_told:
                     has_told = True
                     on_wait(running)
@@ -219,7 +219,7 @@ class Internals:
 
     def cut_short(self) -> list[str]:
         """Return the types of the calls that a stop has interrupted or still waits for, if they can run again."""
-        slots = self._engine.slots
+        slots = self._engine.consumer.slots
         running = [one.task for one in list(slots.attempts.values()) if one.is_running]
         types = {task.type for task in running if not self.registry.interruption_of(task).uses_attempt}
         with suppress(QueueClosedError, StorageError):
@@ -229,4 +229,4 @@ class Internals:
 
     def notice_ctrl_c(self) -> None:
         """Tell the queue of a KeyboardInterrupt, which only the caller's thread sees."""
-        self._engine.lifecycle.notice_stop()
+        self._engine.notice_stop()

@@ -19,7 +19,6 @@ from durable_queue._core.transitions import changed
 from durable_queue._util import json_text
 from durable_queue._util.templates import Results, filled
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
-from durable_queue.events import TaskStarted
 from durable_queue.script._record import KeptKeys, record_in
 from durable_queue.script._stored_run import StoredRun
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -88,7 +87,7 @@ class Keys:
 
     async def before_write(self, tx: Transaction) -> None:
         """Give each task that a transaction starts for the first time the next free key of an equal call."""
-        for task_id in [task_id for task_id, _, event, _ in tx.journal if event is TaskStarted]:
+        for task_id in [task_id for task_id, _, event, _ in tx.journal if event == "started"]:
             task = tx.records[task_id]
             if task is None or task.status is not TaskStatus.RUNNING or not _has_random_key(task):
                 continue

@@ -26,7 +26,6 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.hooks import Enqueueing
 from durable_queue._runners.current_span import CurrentSpan, headers_of, span_in
 from durable_queue.clock import QueueClock
-from durable_queue.events import TaskStarted
 from durable_queue.tasks import StoredTask
 from durable_queue.telemetry._gauges import Load, add_gauges
 from durable_queue.telemetry._outcomes import End, end_at_stop, end_of, end_of_earlier
@@ -105,7 +104,7 @@ class Telemetry:
         for task_id, task, event, duration in tx.journal:
             if task is None:
                 continue
-            if event is TaskStarted:
+            if event == "started":
                 self._begin_attempt(task)
             elif (attempt := self._attempts.get(task_id)) is None:
                 if end := end_of_earlier(task, event):

@@ -4,15 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from durable_queue._core.transaction import EventKind
 from durable_queue._engine.attempts.references import is_on_cluster
-from durable_queue.events import (
-    QueueEvent,
-    TaskCancelled,
-    TaskCompleted,
-    TaskFailed,
-    TaskPostponed,
-    TaskRetryScheduled,
-)
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
@@ -34,24 +27,24 @@ _OUTCOMES = {
 }
 
 
-def end_of(task: StoredTask, event: type[QueueEvent] | None) -> End | None:
+def end_of(task: StoredTask, event: EventKind | None) -> End | None:
     """Return how a change ends the attempt that its task was in; None if that goes on."""
     if task.status is TaskStatus.RUNNING and not _is_handed_to_application(task):
         return None
-    if event is TaskPostponed:
+    if event == "postponed":
         return End("postponed")
     failure = task.last_failure if task.status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.FAILED) else None
     return End(_OUTCOMES[task.status], None if failure is None else failure.error_type)
 
 
-def end_of_earlier(task: StoredTask, event: type[QueueEvent] | None) -> End | None:
+def end_of_earlier(task: StoredTask, event: EventKind | None) -> End | None:
     """Return how a change ends an attempt whose beginning was not seen; None if it is about something else."""
-    if event not in (TaskCompleted, TaskFailed, TaskCancelled, TaskRetryScheduled):
+    if event not in ("completed", "failed", "cancelled", "retry_scheduled"):
         return None
     if task.children is not None or _is_handed_to_application(task):
         # Its attempt was over before.
         return None
-    failure = None if event is TaskCompleted else task.last_failure
+    failure = None if event == "completed" else task.last_failure
     if failure is not None and kind_of(failure) == "interrupted":
         return End("interrupted", failure.error_type)
     return None if kind_of(failure) in ("dependency", "cancelled", "expired") else end_of(task, event)

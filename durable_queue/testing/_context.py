@@ -11,8 +11,8 @@ from typing import Any, Self, TypedDict, Unpack
 
 import cattrs
 
-from durable_queue._engine.attempts.backend import Backend, current_backend
-from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.handlers.backend import Backend, current_backend
+from durable_queue._engine.handlers.context import TaskContext
 from durable_queue._options.enqueue import check_metadata
 from durable_queue._util import json_text
 from durable_queue._util.checks import check_count, check_kind, check_name, check_option_names

@@ -37,7 +37,7 @@ def run_until_idle(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, D
 
 async def _until_idle(queue: DurableQueue) -> DrainResult:
     await _advance_simulation(queue, timedelta(0), "run_until_idle", [RunState.RUNNING])
-    return await engine_of(queue).waits.remains()
+    return await engine_of(queue).consumer.draining.remains()
 
 
 async def _advance_simulation(
@@ -81,9 +81,9 @@ def crash(queue: DurableQueue | BlockingQueue) -> Coroutine[Any, Any, None] | No
 
 async def _crash(queue: DurableQueue) -> None:
     engine = engine_of(queue)
-    in_threads = [attempt for attempt in engine.slots.running if attempt.has_threads]
+    in_threads = [attempt for attempt in engine.consumer.slots.running if attempt.has_threads]
     try:
-        await engine.lifecycle.crash()
+        await engine.consumer.lifecycle.crash()
         for attempt in in_threads:
             attempt.request_cancellation()
     finally:
@@ -124,7 +124,7 @@ async def _advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta)
         )
         return
     await _settle(queue)
-    left, standby = delta, engine_of(queue).lifecycle.standby
+    left, standby = delta, engine_of(queue).consumer.lifecycle.standby
     has_tried = False
     while True:
         # The polls for other processes fire twice a second; stopping for each would make long spans slow.
@@ -147,9 +147,9 @@ async def _settle(queue: DurableQueue) -> None:
     """Wait until a started queue has done all that its run state allows."""
     engine = engine_of(queue)
     engine.check_can_wait("advance")
-    await engine.lifecycle.standby.wait_for_try()
+    await engine.consumer.lifecycle.standby.wait_for_try()
     if queue.run_state is RunState.PAUSED:
         engine.writer.wake()
-        await engine.notifier.until(lambda: not engine.slots.attempts and engine.writer.is_idle)
+        await engine.notifier.until(lambda: not engine.consumer.slots.attempts and engine.writer.is_idle)
     if queue.run_state not in (RunState.PAUSED, RunState.STANDBY):
         await queue.drain()

@@ -12,8 +12,8 @@ from typing import Any
 import cattrs
 
 import durable_queue.blocking  # noqa: F401 - before its module, or two threads that import could deadlock
-from durable_queue._engine.attempts.backend import Backend
 from durable_queue._engine.attempts.local import LocalBackend, Services
+from durable_queue._engine.handlers.backend import Backend
 from durable_queue._engine.threads import Returned
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.json_text import JsonText
@@ -74,7 +74,7 @@ class LoneBackend(LocalBackend):
             clock,
             engine.faults,
             limiter=engine.limiter,
-            progress=engine.progress,
+            progress=engine.consumer.progress,
             drafter=engine.drafter,
             encrypting=engine.encrypting,
             is_started=lambda: True,

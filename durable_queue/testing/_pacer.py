@@ -23,8 +23,8 @@ from datetime import timedelta
 from typing import Any, Literal, TypeVar
 
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
-from durable_queue._engine.attempts.backend import calling_backend, current_backend
 from durable_queue._engine.attempts.local import calling_task
+from durable_queue._engine.handlers.backend import calling_backend, current_backend
 from durable_queue._engine.notices import OUTLASTS_SIMULATED_TIMEOUT
 from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue.capabilities import Capability
@@ -84,7 +84,7 @@ class QueuePacer:
         self._turns = Turns(self._clock, self._block.order, engine.notifier.check_conditions)
         self._quiet, self._reminder = Quiet(engine, self._turns), Reminder(engine, self._turns)
         engine.settings.fix_jitter(self._block.draw_jitter)
-        engine.services.use_threads(self._threads)
+        engine.consumer.services.use_threads(self._threads)
         self._block.queues.append(queue)
         self._block.call_at_end(self._end_sleeps)
 
@@ -123,7 +123,7 @@ class QueuePacer:
 
     def drive(self, wait: Coroutine[Any, Any, T], ids: Collection[str] = ()) -> Awaitable[T]:
         # The queue refuses a task's wait for an unfinished task, so no time has to pass for any wait of a task.
-        return wait if calling_task(self._engine.progress) else self._wait(wait, "tasks", ids)
+        return wait if calling_task(self._engine.consumer.progress) else self._wait(wait, "tasks", ids)
 
     def drive_stop(self, stop: Coroutine[Any, Any, T]) -> Awaitable[T]:
         return self._wait(stop, "stop", ())
@@ -229,7 +229,7 @@ class QueuePacer:
         self._quiet.renew_patience()
         self._let_worker_write()
         working = [one.id for one in self._quiet.working()]
-        mains = [self._engine.slots.attempts[one].main_task for one in working]
+        mains = [self._engine.consumer.slots.attempts[one].main_task for one in working]
         places = {place for one in mains if (place := place_of(one, self._threads.awaited_by.get(one)))}
         await self._give_up(self._open_waits(), out_of_patience(patience, working, sorted(places)))
 
@@ -241,7 +241,7 @@ class QueuePacer:
         for task in self._quiet.working():
             task_type = self._engine.registry.types.get(task.type)
             # The start of a process does not count for a timeout.
-            if task_type is None or task.type in self._engine.runners.by_type:
+            if task_type is None or task.type in self._engine.consumer.runners.by_type:
                 continue
             if task_type.timeout and self._quiet.waited > task_type.timeout.total_seconds():
                 task_type.notices.warn(OUTLASTS_SIMULATED_TIMEOUT)
@@ -278,8 +278,8 @@ class QueuePacer:
         self._is_held, self._polled_at = False, self._moment
         if Capability.SHARED in self._engine.storage.capabilities:
             # The test or a task may have added tasks through another connection, whose wake-up takes real time.
-            self._engine.timers.mark_poll_due()
-            self._engine.timers.ask_for_housekeeping()
+            self._engine.consumer.timers.mark_poll_due()
+            self._engine.consumer.timers.ask_for_housekeeping()
         self._engine.writer.wake()
 
     def _release(self) -> bool:
@@ -288,7 +288,7 @@ class QueuePacer:
         # The test may look at the outcome as soon as it has the error. A wait that is just returning takes the error.
         has_error = (
             self._block.errors
-            and self._last_to_raise not in self._engine.slots.attempts.values()
+            and self._last_to_raise not in self._engine.consumer.slots.attempts.values()
             and len(waits) == len(self._waits)
         )
         for wait in waits:
@@ -303,7 +303,11 @@ class QueuePacer:
     def _jump(self) -> bool:
         """Move the clock to its next timer, and return whether there is one."""
         # Polls and purges would go on for ever. Only a standby's poll can end a wait.
-        wanted = self._engine.lifecycle.standby.timer if self._queue.run_state is RunState.STANDBY else None
+        wanted = (
+            self._engine.consumer.lifecycle.standby.timer
+            if self._queue.run_state is RunState.STANDBY
+            else None
+        )
         polls = [
             timer for queue in self._block.queues for timer in queue.background_timers if timer is not wanted
         ]
@@ -314,7 +318,7 @@ class QueuePacer:
         self._runaway.reset()
         self._is_held = self._takes_turns
         self._clock.advance(when - self._clock.now())
-        has_timed_out = any(one.has_timed_out for one in self._engine.slots.running)
+        has_timed_out = any(one.has_timed_out for one in self._engine.consumer.slots.running)
         self._ended_before = ended_subprocesses() if has_timed_out and has_subprocess() else None
         return True
 
@@ -329,10 +333,10 @@ class QueuePacer:
             else:
                 if is_first:
                     of_stop = Endless(f"a stop has interrupted its tasks: {endless.why}", endless.ids)
-                    running = list(self._engine.slots.attempts)
+                    running = list(self._engine.consumer.slots.attempts)
                     self._block.errors.append(await of_stop.error(self._queue, running, self._block.patience))
                 wait.jumps = 0
-                self._engine.lifecycle.end_grace()
+                self._engine.consumer.lifecycle.end_grace()
 
     # A crash, and the end of the block
 

@@ -39,7 +39,9 @@ class Quiet:
 
     def working(self) -> list[StoredTask]:
         """Return the tasks whose attempts are not idle."""
-        return [one.task for one in self._engine.slots.running if not self._turns.is_idle(one.main_task)]
+        return [
+            one.task for one in self._engine.consumer.slots.running if not self._turns.is_idle(one.main_task)
+        ]
 
     async def wait(self, patience: float, meanwhile: Callable[[], object]) -> bool:
         """Return True once the queue is quiet, and False if nothing has happened for `patience` real seconds.
@@ -84,9 +86,9 @@ class Quiet:
     def _is_quiet(self) -> bool:
         engine = self._engine
         return (
-            (engine.writer.is_idle or engine.failed.stalls_writer)
+            (engine.writer.is_idle or engine.consumer.failed.stalls_writer)
             and not (self._storage.under_way or CallsUnderWay.of_running_loop().count)
             and not (engine.status.is_starting or engine.limiter.is_probing)
-            and not (engine.resolver is not None and engine.resolver.is_busy)
+            and not (engine.consumer.resolver is not None and engine.consumer.resolver.is_busy)
             and not self.working()
         )

@@ -12,7 +12,7 @@ from types import FunctionType, MethodType
 from typing import Any
 from unittest.mock import NonCallableMock
 
-from durable_queue._engine.attempts.backend import calling_backend
+from durable_queue._engine.handlers.backend import calling_backend
 from durable_queue._engine.registry.django_tasks import django_path_of
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import check_kind, is_coroutine_function

@@ -108,7 +108,7 @@ class Trial:
         try:
             await asyncio.wait([work, crashing], return_when=asyncio.FIRST_COMPLETED)
         finally:
-            left = [work, crashing, *(attempt.main_task for attempt in engine.slots.running)]
+            left = [work, crashing, *(attempt.main_task for attempt in engine.consumer.slots.running)]
             work.cancel()
             crashing.cancel()
             await crash(queue)
@@ -145,7 +145,7 @@ class Trial:
                 raise QueueStateError(
                     f"the task cannot end, however far the clock is advanced. {await queue.explain(self.record.id)}"
                 )
-            has_time_ahead = engine.timers.is_armed or engine.limiter.seconds_left() is not None
+            has_time_ahead = engine.consumer.timers.is_armed or engine.limiter.seconds_left() is not None
             self._clock.advance(when - self._clock.now())
             await queue.drain()
             idle_timers = 0 if has_time_ahead or self.writes > writes else idle_timers + 1
@@ -154,9 +154,9 @@ class Trial:
 def _make_repeatable(queue: DurableQueue) -> SingleUseThreads:
     """Take chance out of the order of a queue's writes, and return its threads."""
     engine, threads = engine_of(queue), SingleUseThreads()
-    engine.slots.fix_count(1)
+    engine.consumer.slots.fix_count(1)
     engine.settings.fix_jitter()
-    engine.services.use_threads(threads)
+    engine.consumer.services.use_threads(threads)
     return threads
 
 
@@ -166,7 +166,7 @@ async def _wait_for_remains(
     """Wait until nothing of a crashed queue is left that could have an effect in the next run, and close it."""
     await asyncio.wait(tasks)
     await threads.join()
-    for runner in list(engine_of(queue).runners.all):
+    for runner in list(engine_of(queue).consumer.runners.all):
         runner.set_grace(timedelta(0))
         await runner.wait_stopped()
     await queue.close()

@@ -10,7 +10,7 @@ from typing import Any, Generic, Protocol, TypeVar, overload
 
 import cattrs
 
-from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.handlers.context import TaskContext
 from durable_queue._engine.simulation import default_clock
 from durable_queue.clock import Duration, QueueClock, as_timedelta
 from durable_queue.effects import (

@@ -100,7 +100,7 @@ from durable_queue._util.json_text import JsonText
 print(JsonText.__module__)
 from durable_queue.blocking import BlockingSubscription
 from durable_queue.queue import Subscription
-from durable_queue._engine.attempts.context import TaskContext
+from durable_queue._engine.handlers.context import TaskContext
 print(BlockingSubscription.__module__, Subscription.__module__, TaskContext.__module__)
 """
     assert fresh(program) == ["durable_queue.serialization", *["durable_queue"] * 3]

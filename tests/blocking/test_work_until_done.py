@@ -144,7 +144,7 @@ def begin_to_wait(in_thread, caplog, monkeypatch):
     """Starts `work_until_done`, and returns once it has warned that the fake clock keeps a delayed task waiting."""
 
     def begin(queue):
-        monkeypatch.setattr("durable_queue._engine.methods.standstill.PATIENCE", 0.01)
+        monkeypatch.setattr("durable_queue._engine.lifecycle.standstill.PATIENCE", 0.01)
         working = in_thread(queue.work_until_done)
         until(lambda: "clock" in caplog.text)
         return working

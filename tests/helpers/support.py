@@ -104,7 +104,7 @@ def fill_meter(queue):
     """Have a queue remember as many attempts as it ever will (S15.5), so that they do not look like growth."""
     # It empties the free lists, whose tuples may be older than the tracing of memory and so uncounted when they go.
     gc.collect()
-    samples = engine_of(queue).meter.samples
+    samples = engine_of(queue).consumer.meter.samples
     samples.extend((f"t{number}", timedelta(seconds=number), False) for number in range(samples.maxlen or 0))
 
 

@@ -70,7 +70,7 @@ class _Service:
             log.configure(self._log_level)
             inner = queue.asynchronous if isinstance(queue, BlockingQueue) else queue
             # This process ends with its queue, so a supervisor notices an exit and starts another.
-            engine_of(inner).services.set_survives_exits(survives=False)
+            engine_of(inner).status.set_survives_exits(survives=False)
             if self._tracebacks:
                 engine_of(inner).log.show_tracebacks()
             if self._grace is None:
@@ -103,7 +103,9 @@ class _Service:
         storage = engine.storage.inner
         async with AsyncExitStack() as stack:
             if isinstance(storage, AbstractAsyncContextManager):
-                await engine.lifecycle.server_wait().retry(lambda: stack.enter_async_context(storage))
+                await engine.consumer.lifecycle.server_wait().retry(
+                    lambda: stack.enter_async_context(storage)
+                )
             else:
                 stack.push_async_callback(storage.close)
             stack.push_async_callback(queue.close, grace=self._grace)
@@ -115,7 +117,7 @@ class _Service:
             queue._open()  # noqa: SLF001
 
         try:
-            await engine_of(queue.asynchronous).lifecycle.server_wait().retry(open_storage)
+            await engine_of(queue.asynchronous).consumer.lifecycle.server_wait().retry(open_storage)
             with stop_on_signals(queue, grace=self._grace) as stopping:
                 consuming = asyncio.wrap_future(queue.begin(self._consume(queue.asynchronous, stopping)))
                 while not consuming.done():
@@ -150,7 +152,7 @@ class _Service:
             if stopping.received is None:
                 raise
             interrupted = [task_id for task_id in await stop if task_id not in cancelled]
-            _log_interrupted(interrupted, engine_of(queue).lifecycle.left_in_threads)
+            _log_interrupted(interrupted, engine_of(queue).consumer.lifecycle.left_in_threads)
         finally:
             stop.cancel()
 

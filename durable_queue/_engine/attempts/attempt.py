@@ -64,14 +64,7 @@ from durable_queue._core.children import NewTasks
 from durable_queue._core.failures import cut_off_failure, no_handler
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
-from durable_queue._engine.attempts.backend import (
-    PROGRAM_POLL_SECONDS,
-    HandlerReturn,
-    current_backend,
-    timeout_error,
-)
 from durable_queue._engine.attempts.cached import CachedAttempt
-from durable_queue._engine.attempts.context import call_handler
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
     handler_outcome,
@@ -82,10 +75,17 @@ from durable_queue._engine.attempts.errors import (
 )
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import LocalBackend, Services
-from durable_queue._engine.attempts.middleware import await_inside, call_inside
 from durable_queue._engine.attempts.places import place_of
-from durable_queue._engine.attempts.returns import ending_of
+from durable_queue._engine.attempts.returns import completed, ending_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner
+from durable_queue._engine.handlers.backend import (
+    PROGRAM_POLL_SECONDS,
+    HandlerReturn,
+    current_backend,
+    timeout_error,
+)
+from durable_queue._engine.handlers.context import call_handler
+from durable_queue._engine.handlers.middleware import await_inside, call_inside
 from durable_queue._engine.notices import (
     IGNORES_CANCEL,
     KEPT_AFTER_SIGTERM,
@@ -383,7 +383,7 @@ class Attempt:
             task_type.notices.warn(REPEATED_AFTER_SIGNAL)
             return Requeued()
         if self.cached is None and self._is_simple_result(value):
-            return task_type.completed(value, self._elapsed())
+            return completed(task_type, value, self._elapsed())
         return await self._outcome_of_value(task, task_type, value)
 
     async def _begin_in_simulation(self) -> None:
@@ -430,7 +430,7 @@ class Attempt:
         returned = value if type(value) is HandlerReturn else self._backend.returned(value)
         outcome: Outcome
         if self._is_simple_result(value):
-            outcome = task_type.completed(value, self._elapsed())
+            outcome = completed(task_type, value, self._elapsed())
         else:
             outcome, self.new_tasks = await ending_of(
                 task,

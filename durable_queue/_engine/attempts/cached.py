@@ -11,12 +11,12 @@ from collections.abc import Callable
 from typing import Any
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.caching.by_value import IdentifiedCall, add_entry, identify
 from durable_queue._engine.caching.cache import Miss
 from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
+from durable_queue._engine.handlers.backend import HandlerReturn
 from durable_queue._engine.notices import cache_skips_effect
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import resting
@@ -118,7 +118,7 @@ class CachedAttempt:
             # A function that was asked to stop may have returned a part of its result.
             if self._backend.is_cancel_requested:
                 self.miss.obstacle = HAS_TIMED_OUT if has_timed_out else WAS_STOPPED
-            await self._cache.remember(self.miss, returned.for_cache(), outcome)
+            await self._cache.remember(self.miss, returned, outcome)
 
     def warn_of_new_tasks(self) -> None:
         """Warn if `cache_by` would have remembered this call, had it not spawned or returned outputs."""

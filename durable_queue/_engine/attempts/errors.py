@@ -151,3 +151,11 @@ def with_advice_on_steps(failure: TaskFailure) -> TaskFailure:
         "outside the steps; to have such a task requeued, catch TaskCancelledError around its steps and call "
         "context.raise_if_cancelled()",
     )
+
+
+def remarks_on_options(outcome: Outcome | None) -> str:
+    """Name the options that have let a task fail. They may expect another class of error than the task raises."""
+    if not isinstance(outcome, Failed):
+        return ""
+    unmatched = "; defer_on has not matched this error" if outcome.is_unmatched else ""
+    return unmatched + ("; retry_if has refused a retry" if outcome.is_refused else "")

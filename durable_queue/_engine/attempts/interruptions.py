@@ -5,7 +5,6 @@ A terminal and systemd signal a handler's subprocesses too. The handler then fai
 
 from __future__ import annotations
 
-import asyncio
 import signal
 import sys
 from collections.abc import Awaitable, Callable
@@ -15,6 +14,7 @@ from typing import Any
 import attrs
 
 from durable_queue._caching.files import paths_in
+from durable_queue._util.loops import asyncio_runner_of
 from durable_queue._util.subprocesses import ended_subprocesses, unfinished_subprocesses
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import TaskTimeoutError
@@ -109,12 +109,6 @@ class Interruptions:
         ):
             return outcome
         return attrs.evolve(outcome, interruption=rule)
-
-
-def asyncio_runner_of(handler: Any) -> asyncio.Runner | None:
-    """Return the runner of `asyncio.run` if this signal handler is its own."""
-    owner = getattr(getattr(handler, "func", None), "__self__", None)
-    return owner if isinstance(owner, asyncio.Runner) else None
 
 
 def _tells_of_signal(error: BaseException) -> bool:

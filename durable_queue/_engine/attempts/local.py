@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import cattrs
 
 from durable_queue._core.outputs import argument_results
-from durable_queue._engine.attempts.backend import Backend, calling_backend, exit_error
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
-from durable_queue._engine.attempts.running_step import RunningStep
 from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
+from durable_queue._engine.handlers.backend import Backend, calling_backend, exit_error
+from durable_queue._engine.handlers.running_step import RunningStep
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.notices import Notice, time_is_of_real_clock
 from durable_queue._engine.simulation import Pacer, resting
@@ -73,7 +73,7 @@ class Services:
     """What all attempts of one worker share.
 
     Attributes:
-        survives_exits: whether a handler's SystemExit only fails its attempt, and does not end the event loop.
+        survives_exits: tells whether a handler's SystemExit only fails its attempt, and does not end the event loop.
     """
 
     def __init__(
@@ -87,13 +87,14 @@ class Services:
         drafter: Drafter,
         encrypting: Encrypting,
         is_started: Callable[[], bool],
+        survives_exits: Callable[[], bool] = lambda: False,
         pacer: Pacer | None = None,
     ) -> None:
         self.storage, self.clock, self.faults = storage, clock, faults
         self.limiter, self.progress, self.drafter, self.encrypting = limiter, progress, drafter, encrypting
         self.is_started, self.pacer = is_started, pacer
         self.threads = HandlerThreads()
-        self.survives_exits = False
+        self.survives_exits = survives_exits
         self._step_store: StepStore | None = None
         self.cache = Cache(
             self.storage,
@@ -108,10 +109,6 @@ class Services:
     def use_threads(self, threads: HandlerThreads) -> None:
         """Run plain handlers in other threads from now on, for a test that has to wait for them."""
         self.threads = threads
-
-    def set_survives_exits(self, *, survives: bool) -> None:
-        """Choose what a handler's SystemExit does from now on."""
-        self.survives_exits = survives
 
     def steps_of(
         self, task: StoredTask, cancel_requested: asyncio.Event, on_exit: Callable[[SystemExit], None]
@@ -178,7 +175,7 @@ class LocalBackend(Backend):
 
     def raise_if_exit_fails(self, error: SystemExit) -> None:
         # A child that the handler has forked must exit.
-        if self.services.survives_exits and not self.process.in_forked_child:
+        if self.services.survives_exits() and not self.process.in_forked_child:
             raise exit_error(error).with_traceback(error.__traceback__) from error
 
     def marker_cipher(self) -> MarkerCipher | None:

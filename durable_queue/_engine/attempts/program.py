@@ -21,7 +21,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import IO, Any, Self
 
-from durable_queue._engine.attempts.backend import PROGRAM_POLL_SECONDS, Backend
+from durable_queue._engine.handlers.backend import PROGRAM_POLL_SECONDS, Backend
 from durable_queue._engine.notices import DESCENDANT_IS_ENDED
 from durable_queue._util.guarded_tree import GuardedTree
 from durable_queue._util.loops import running_loop

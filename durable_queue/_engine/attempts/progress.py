@@ -10,19 +10,12 @@ from functools import partial
 from typing import NamedTuple
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._util.checks import storable
+from durable_queue._engine.events.notifier import Notifier
+from durable_queue._engine.handlers.reports import PROGRESS_INTERVAL, check_fraction, check_message
 from durable_queue._util.loops import call_in
 from durable_queue.clock import QueueClock, TimerHandle
-from durable_queue.events import QueueEvent, TaskProgress
 from durable_queue.health import ProgressReport
 from durable_queue.tasks import TaskStatus
-
-PROGRESS_INTERVAL = 0.25
-"""The minimum number of seconds between two progress events of one attempt."""
-
-
-MESSAGE_LIMIT = 1_000
-"""How many characters of a progress message are kept."""
 
 
 class Subject(NamedTuple):
@@ -38,20 +31,20 @@ class ProgressBoard:
 
     Args:
         clock: the time.
-        emit: publishes an event.
+        notifier: publishes the events.
         running: returns the ids of the tasks that hold a slot.
     """
 
     def __init__(
         self,
         clock: QueueClock,
-        emit: Callable[[QueueEvent], object],
+        notifier: Notifier,
         running: Callable[[], Collection[str]],
     ) -> None:
         # Handler threads insert entries, so iterate only over a copy.
         self.entries: dict[str, _Entry] = {}
         self._clock = clock
-        self._emit = emit
+        self._notifier = notifier
         self._running = running
 
     def find(self, task_id: str) -> ProgressReport | None:
@@ -143,16 +136,8 @@ class ProgressBoard:
         entry.disarm()
         entry.published_at = self._clock.monotonic()
         entry.is_pending = False
-        latest = entry.latest
-        self._emit(
-            TaskProgress(
-                task_id=entry.subject.task_id,
-                task_type=entry.subject.task_type,
-                at=latest.at,
-                fraction=latest.fraction,
-                message=latest.message,
-            )
-        )
+        if subscribers := self._notifier.subscribers:
+            subscribers.progress(entry.subject.task_id, entry.subject.task_type, entry.latest)
 
     def _drop(self, entry: _Entry) -> None:
         entry.disarm()
@@ -184,22 +169,3 @@ class _Entry:
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
-
-
-def check_fraction(value: float) -> float:
-    """Return the fraction of a report; TypeError or ValueError unless it is a number from 0 to 1."""
-    if isinstance(value, bool) or not isinstance(value, (int, float)):
-        raise TypeError(f"fraction must be a number from 0 to 1, not {type(value).__name__}")
-    if not 0 <= value <= 1:
-        raise ValueError(f"fraction must be from 0 to 1, not {value}")
-    return float(value)
-
-
-def check_message(text: str | None) -> str | None:
-    """Return the message of a report, shortened if need be; TypeError unless it is a string or None."""
-    if text is None:
-        return None
-    if not isinstance(text, str):
-        raise TypeError(f"message must be a string, not {type(text).__name__}")
-    # Often the output of another program: a strange or long line must not fail the task.
-    return storable(text, MESSAGE_LIMIT)

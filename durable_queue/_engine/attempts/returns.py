@@ -10,18 +10,23 @@ import attrs
 
 from durable_queue._core.children import Ending, NewTasks
 from durable_queue._core.scheduling import GROUP
-from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options
-from durable_queue._engine.notices import SPAWNS_ITSELF, output_is_unused
+from durable_queue._engine.handlers.backend import HandlerReturn
+from durable_queue._engine.notices import JSON, SPAWNS_ITSELF, output_is_unused, result_becomes_json
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util.checks import AUTOMATIC
+from durable_queue._util.facts import facts_text
 from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call
 from durable_queue.errors import TaskStateError
 from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed
+from durable_queue.serialization._annotations import is_anything
+from durable_queue.serialization._codec import write_result
+from durable_queue.serialization._functions import FunctionCodec
+from durable_queue.serialization._untyped import annotation_for, first_non_json
 from durable_queue.tasks import StoredTask, effect_key
 
 MARKED = (
@@ -54,7 +59,7 @@ async def ending_of(
         elif is_parent:
             outcome = Completed(duration=duration)
         else:
-            outcome = task_type.completed(returned.value, duration)
+            outcome = completed(task_type, returned.value, duration)
         new_tasks = None
         if is_parent or returned.spawned:
             if returned.has_marked:
@@ -131,3 +136,17 @@ async def _new_tasks(
         priority=task.priority,
         result_facts=None if template is None else template.facts_text,
     )
+
+
+def completed(task_type: TaskType, value: object, duration: timedelta | None) -> Completed:
+    """Return the outcome of a handler that has returned a value; PayloadError if that cannot be stored."""
+    if not isinstance(task_type.codec, FunctionCodec):
+        if value is None:
+            return Completed(duration=duration)
+        text, facts = write_result(task_type.codecs.converter, value)
+    else:
+        text, facts = task_type.write_result(task_type.codec, value)
+        may_warn = is_anything(task_type.codec.returns) and JSON not in task_type.notices.given
+        if may_warn and (found := first_non_json(value)):
+            task_type.notices.warn(result_becomes_json(found, annotation_for(value)))
+    return Completed(result_text=text, result_facts=facts_text(facts), duration=duration)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from datetime import timedelta
@@ -12,11 +11,11 @@ from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.events.subscriptions import Subscription
+from durable_queue._engine.handlers.elsewhere import Place
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.storage_faults import Faults
 from durable_queue.clock import QueueClock
-from durable_queue.errors import QueueStateError
 from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
 from durable_queue.health import RunState
@@ -31,32 +30,6 @@ class RaisedElsewhere(Exception):  # noqa: N818 - a wrapper, not an error
     def __init__(self, error: BaseException, trace: str, place: str | None) -> None:
         super().__init__(type(error).__name__)
         self.error, self.trace, self.place = error, trace, place
-
-
-class RemoteProcess:
-    """The state of a process that runs handlers for a queue elsewhere.
-
-    Attributes:
-        is_importing: whether it is importing a handler.
-        loop: the event loop of `context.call`, once there is one.
-    """
-
-    is_importing = False
-    loop: asyncio.AbstractEventLoop | None = None
-
-    @classmethod
-    def check_first_use(cls, loop: asyncio.AbstractEventLoop) -> None:
-        """Raise where the program would take this process's copy of a queue for the one that runs it (S21.1)."""
-        if cls.is_importing:
-            raise QueueStateError(
-                'importing the handler uses a queue; put that code under `if __name__ == "__main__":`, '
-                "or move the handler and its task class to a module of their own"
-            )
-        if loop is cls.loop:
-            raise QueueStateError(
-                "context.call cannot reach the queue from another process; "
-                'use a BlockingQueue on its file, or register the type with run_in="thread"'
-            )
 
 
 class RunnerHost(Protocol):
@@ -144,7 +117,7 @@ class RunnerHost(Protocol):
         """Record that it works again, or has stopped."""
 
 
-class Runner(ABC):
+class Runner(Place, ABC):
     """Runs the handlers of some types of one queue. Only the queue calls these methods."""
 
     watches_hand_offs = False
@@ -168,7 +141,7 @@ class Runner(ABC):
     ) -> Any:
         """Take the place of a coroutine handler; `on_start` begins the attempt's time-out and counts for its rates."""
 
-    def set_grace(self, grace: timedelta) -> None:  # noqa: B027 - not every runner has a use for it
+    def set_grace(self, grace: timedelta) -> None:
         """Note that the stop that is under way may take this long from now, at most."""
 
     @abstractmethod

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeVar
 
 import cattrs
 
-from durable_queue._engine.attempts.running_step import RunningStep, running_step
 from durable_queue._engine.attempts.step_store import StepStore
+from durable_queue._engine.handlers.running_step import RunningStep, running_step
 from durable_queue._engine.simulation import Pacer
 from durable_queue._engine.threads import Returned, Threads
 from durable_queue._util import json_text

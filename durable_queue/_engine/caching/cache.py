@@ -27,9 +27,10 @@ from durable_queue._caching.watch import Watch, states_of_files_among
 from durable_queue._engine.caching import folders, sentences
 from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
-from durable_queue._engine.caching.drift import Degree, Drift, Ran
+from durable_queue._engine.caching.drift import Degree, Drift
 from durable_queue._engine.caching.equal_calls import AnyCall, Turns
 from durable_queue._engine.caching.reports import Reports
+from durable_queue._engine.handlers.backend import HandlerReturn
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry.registry import Registry
@@ -194,7 +195,7 @@ class Cache:
         """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""
         await self._in_thread(miss.watch.look_before, if_=miss.watch.has_files)
 
-    async def remember(self, miss: Miss, ran: Ran, outcome: Outcome) -> None:
+    async def remember(self, miss: Miss, ran: HandlerReturn, outcome: Outcome) -> None:
         """Give the outcome of a plain return its entry, unless that could lead to a stale result."""
         call, watch, warn = miss.call, miss.watch, miss.call.task_type.notices.warn
         if isinstance(outcome, HandedOff):

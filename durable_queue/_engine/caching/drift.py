@@ -5,34 +5,18 @@ The result of such a call does not belong under that digest.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from enum import IntEnum
 from functools import cached_property
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from durable_queue._engine.caching import sentences
 from durable_queue._engine.caching.calls import CachedCall
+from durable_queue._engine.handlers.backend import HandlerReturn
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry.registry import Registry
 
 if TYPE_CHECKING:
     from durable_queue._caching.code.changes import Changes
-
-
-class Ran(NamedTuple):
-    """What the cache has to know about a function that has returned.
-
-    Attributes:
-        value: its return value.
-        has_read_dependencies: whether it has called `TaskContext.dependencies`.
-        has_read_metadata: whether it has read `TaskContext.metadata`.
-        code: what `same_in_each_process` gives in its pool process; None if it ran elsewhere.
-    """
-
-    value: object
-    has_read_dependencies: bool
-    has_read_metadata: bool
-    code: Mapping[str, str] | None
 
 
 class Degree(IntEnum):
@@ -76,7 +60,7 @@ class Drift:
         for code in call.state.codes:
             code.settings.end_call(call, has_returned=has_returned)
 
-    def after_call(self, call: CachedCall, ran: Ran) -> Degree:
+    def after_call(self, call: CachedCall, ran: HandlerReturn) -> Degree:
         """Compare what the function has used, in this process or in another, with what the cache has taken."""
         self.end_call(call, has_returned=True)
         if ran.code is None:

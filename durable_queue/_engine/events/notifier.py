@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import weakref
+import threading
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.events.subscriptions import Subscription
-from durable_queue.capabilities import ExternalChanges
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import QueueClosedError, TaskNotFoundError
-from durable_queue.events import EventsMissed, QueueEvent, TaskEnqueued
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._engine.events.subscribers import Subscribers
+    from durable_queue._engine.events.subscriptions import Subscription
+    from durable_queue.events import QueueEvent
+
+_first_subscription = threading.Lock()
 
 
 class Waiter:
@@ -75,6 +79,7 @@ class Notifier:
 
     Attributes:
         conditions: what the callers of `until` wait for.
+        subscribers: makes and delivers the events; None until the first subscription.
         waits: who waits for a task, by its id.
         is_closed: whether the streams have ended.
         writes: how many transactions have changed a task.
@@ -83,9 +88,7 @@ class Notifier:
     def __init__(self, clock: QueueClock) -> None:
         self.conditions: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._clock = clock
-        # Weak, so that a subscriber that never leaves its `with` block can be collected with its buffer.
-        # The values are the classes that it wants, because events of other classes need not be made.
-        self._subscriptions: dict[weakref.ref[Subscription], tuple[type[QueueEvent], ...]] = {}
+        self.subscribers: Subscribers | None = None
         self.waits: dict[str, set[Waiter]] = {}
         self._on_stored: Callable[[Transaction], None] | None = None
         self.is_closed = False
@@ -111,11 +114,8 @@ class Notifier:
         """Deliver the events of a stored transaction, and end the waits for the tasks that it has ended."""
         if tx.records:
             self.writes += 1
-        if self._subscriptions:
-            # Copied first, because the garbage collector may remove a subscription at any time.
-            wanted = sum(list(self._subscriptions.values()), ())
-            for event in tx.events(wanted):
-                self.emit(event)
+        if self.subscribers is not None:
+            self.subscribers.publish(tx)
         if self._on_stored is not None:
             self._on_stored(tx)
         if self.waits:
@@ -134,54 +134,24 @@ class Notifier:
             else:
                 waiter.add(end)
 
-    def announce(self, changes: ExternalChanges) -> None:
-        """Deliver `TaskEnqueued` for the tasks that others have stored."""
-        if self._subscriptions:
-            now = self._clock.now()
-            for task_id, task_type in changes.arrivals:
-                self.emit(TaskEnqueued(at=now, task_id=task_id, task_type=task_type))
-            if changes.more:
-                self.emit(EventsMissed(at=now, count=changes.more), TaskEnqueued)
-
     def close(self) -> None:
         """End all event streams and all waits for tasks."""
         self.is_closed = True
-        for reference in list(self._subscriptions):
-            if subscription := reference():
-                subscription.end()
+        if self.subscribers is not None:
+            self.subscribers.end()
         for task_id in list(self.waits):
             self.end_waits(task_id, QueueClosedError("the queue was closed while a task was waited for"))
 
     def subscribe(self, wanted: tuple[type[QueueEvent], ...], buffer: int) -> Subscription[Any]:
-        """Open a subscription.
+        """Open a subscription; QueueClosedError if the streams have ended."""
+        from durable_queue._engine.events.subscribers import Subscribers  # noqa: PLC0415 - many programs need no events
 
-        Raises:
-            QueueClosedError: the streams have ended.
-            TypeError: something wanted is not an event class.
-            ValueError: the buffer holds nothing.
-        """
         if self.is_closed:
             raise QueueClosedError("the queue is closed; it announces nothing more")
-        for kind in wanted:
-            if not (isinstance(kind, type) and issubclass(kind, QueueEvent)):
-                raise TypeError("subscribe takes event classes, for example TaskCompleted")
-        if buffer < 1:
-            raise ValueError("buffer must be at least 1")
-        subscription = Subscription(wanted, buffer, self._clock.now)
-        self._subscriptions[weakref.ref(subscription, self._forget)] = wanted or (QueueEvent,)
-        return subscription
-
-    def _forget(self, reference: weakref.ref[Subscription]) -> None:
-        self._subscriptions.pop(reference, None)
-
-    def emit(self, event: QueueEvent, kind: type[QueueEvent] | None = None) -> None:
-        """Put an event into every buffer that wants its class, or the `kind` that it stands for."""
-        for reference in list(self._subscriptions):
-            subscription = reference()
-            if subscription is None or subscription.has_ended:
-                self._forget(reference)
-            else:
-                subscription.deliver(event, kind)
+        # Two threads of a program that has not started its queue may be the first.
+        with _first_subscription:
+            self.subscribers = self.subscribers or Subscribers(self._clock)
+        return self.subscribers.add(wanted, buffer)
 
     async def until(self, condition: Callable[[], bool]) -> None:
         """Return once a condition holds; it is evaluated at each `check_conditions`."""

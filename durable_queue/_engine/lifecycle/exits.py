@@ -13,8 +13,8 @@ from functools import partial
 
 from durable_queue._core.recovery import note_stopped
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Writer
 from durable_queue.clock import QueueClock, SystemQueueClock, within
 
 

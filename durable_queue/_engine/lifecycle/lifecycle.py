@@ -1,4 +1,4 @@
-"""Starts, pauses, stops and closes a queue. This is the only module that makes the moves of `run_status.py`.
+"""Starts, pauses and stops a queue. This module and `engine.py` make all moves of `run_status.py`.
 
 **A start** takes the consumer lock, recovers the tasks that the last consumer has left running, and starts the worker.
 If another queue has the lock, the start raises, or the queue becomes a standby that tries again twice a second.
@@ -37,22 +37,22 @@ from functools import partial
 
 from durable_queue._core.transaction import checkpoint
 from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt, Stopped
-from durable_queue._engine.attempts.backend import PROGRAM_POLL_SECONDS
-from durable_queue._engine.lifecycle.binding import Binding
+from durable_queue._engine.client.binding import Binding
+from durable_queue._engine.client.consumer_lock import LockState
+from durable_queue._engine.client.reminder import StartReminder
+from durable_queue._engine.client.writer import Writer
+from durable_queue._engine.handlers.backend import PROGRAM_POLL_SECONDS
 from durable_queue._engine.lifecycle.exits import note_left_running
 from durable_queue._engine.lifecycle.listener import ConsumerListener
 from durable_queue._engine.lifecycle.recovering import recover
-from durable_queue._engine.lifecycle.reminder import StartReminder
+from durable_queue._engine.lifecycle.retention import Retention
 from durable_queue._engine.lifecycle.server_wait import ServerWait
 from durable_queue._engine.lifecycle.standby import Standby, acquire_after_calls, acquire_with_retry
-from durable_queue._engine.loop.consumer_lock import LockState
+from durable_queue._engine.lifecycle.standstill import watching
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.dispatch import Dispatcher
-from durable_queue._engine.methods.standstill import watching
 from durable_queue._engine.methods.waits import Waits
-from durable_queue._engine.retention import Retention
 from durable_queue._engine.run_status import Move, Phase
 from durable_queue._util.storage_faults import name_with_cause
 from durable_queue._util.subprocesses import ages_of_subprocesses
@@ -87,24 +87,29 @@ class Lifecycle:
     Attributes:
         standby: waits for the lock.
         retention: purges old tasks while the queue is started.
-        binding: the event loop that the queue belongs to.
-        reminder: warns if the queue is never started.
         stop_calls: how often `stop` has been called.
     """
 
     def __init__(
-        self, parts: Parts, writer: Writer, worker: Worker, dispatcher: Dispatcher, waits: Waits
+        self,
+        parts: Parts,
+        worker: Worker,
+        *,
+        writer: Writer,
+        dispatcher: Dispatcher,
+        waits: Waits,
+        binding: Binding,
+        reminder: StartReminder,
     ) -> None:
         self.standby = Standby(parts.clock, parts.faults)
         self.retention = Retention(parts, writer)
-        self.binding = Binding(writer)
-        self.reminder = StartReminder(parts)
         self.stop_calls = 0
         self._parts = parts
         self._status, self._lock = parts.status, parts.lock
         self._slots, self._notifier = parts.slots, parts.notifier
         self._writer = writer
         self._worker = worker
+        self._binding, self._reminder = binding, reminder
         self._dispatcher = dispatcher
         self._waits = waits
         self._listener = ConsumerListener(parts, dispatcher, waits, self._lock_lost)
@@ -112,7 +117,6 @@ class Lifecycle:
         self._server_wait = ServerWait(is_standby=self._starts_as_standby)
         self._is_stop_asked = False
         self._stop: _Stop | None = None
-        self._closing: asyncio.Task[None] | None = None
         # The attempts whose handlers a stop or a lost lock could not end. Some of them may have ended since.
         self._abandoned: list[Attempt] = []
         # The coroutines that a lost lock has cancelled. They may take a while to clean up.
@@ -171,7 +175,7 @@ class Lifecycle:
 
     def _prepare_start(self) -> None:
         self._check_can_start()
-        self.reminder.cancel()
+        self._reminder.cancel()
         self._writer.adopt_context()
         self._parts.interruptions.forget_signal()
 
@@ -326,13 +330,13 @@ class Lifecycle:
         interrupted, self._is_stop_asked = [], True
         self.stop_calls += 1
         self.notice_stop()
-        if self._is_in_use:
-            self.binding.bind()
+        if self._status.phase is not Phase.IDLE or not self._writer.is_idle:
+            self._binding.bind()
             self._end_standby()
             await self._notifier.until(lambda: not self._status.is_starting)
             # A start that was under way may have made the queue a standby.
             self._end_standby()
-        self.reminder.cancel()
+        self._reminder.cancel()
         self.retention.stop()
         if self._status.phase is not Phase.IDLE:
             stop = self._stop or self._begin_stop()
@@ -343,7 +347,7 @@ class Lifecycle:
         # Another caller of the same stop may have started the queue again by now.
         if self._status.state is RunState.IDLE:
             self._dispatcher.stop()
-            self.binding.unbind()
+            self._binding.unbind()
         # This comes last, so that the stop is complete if the caller gives up or another one starts the queue.
         await self._warn_of_cancelled()
         # A close is often the exit of a `with` block, where a further error would hide the first one.
@@ -368,10 +372,6 @@ class Lifecycle:
         """Note that the caller, in any thread, is about to stop the queue, and whether Ctrl+C is the reason."""
         self._server_wait.end()
         self._parts.interruptions.notice_ctrl_c()
-
-    @property
-    def _is_in_use(self) -> bool:
-        return self._status.phase is not Phase.IDLE or not self._writer.is_idle
 
     def _begin_stop(self) -> _Stop:
         stop = self._stop = _Stop()
@@ -513,29 +513,6 @@ class Lifecycle:
         self._abandoned = _still_running(self._abandoned)
         if self._status.phase is Phase.IDLE and not self._abandoned:
             await self._lock.release()
-
-    # Close
-
-    async def close(self, grace: timedelta | None) -> None:
-        """Stop, then end the event streams and the waits."""
-        self.notice_stop()
-        if self._is_in_use:
-            self.binding.bind()
-        if self._closing is None:
-            self._status.begin_close()
-            self._closing = asyncio.Task(self._close(grace), name="durable_queue close")
-        elif grace is not None:
-            await self.stop(grace)
-        if not self._status.is_closed:
-            await asyncio.shield(self._closing)
-
-    async def _close(self, grace: timedelta | None) -> None:
-        try:
-            await self.stop(grace)
-            await self._dispatcher.close()
-        finally:
-            self._status.end_close()
-            self._notifier.close()
 
     # A lost lock, and a simulated crash
 

@@ -10,8 +10,8 @@ from functools import partial
 from durable_queue._core.ordering import is_in_line
 from durable_queue._core.recovery import recover_batch
 from durable_queue._core.transaction import Page, Transaction
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Writer
 from durable_queue.capabilities import Capability
 from durable_queue.health import RecoveryReport
 from durable_queue.storage import pages

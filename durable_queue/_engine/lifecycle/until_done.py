@@ -17,11 +17,12 @@ from datetime import timedelta
 from functools import partial
 
 from durable_queue._core.scheduling import GROUP, next_runs
+from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle
+from durable_queue._engine.lifecycle.standstill import watching
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Writer
-from durable_queue._engine.methods.standstill import watching
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue.errors import StorageError
@@ -31,20 +32,6 @@ from durable_queue.storage._ordering import can_be_claimed
 from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
-
-LOCK_POLL_SECONDS = 0.1
-"""How often a worker tries again if it cannot start yet."""
-
-
-def is_leaving(holder: Consumer | None) -> bool:
-    """Whether the holder keeps the lock only until its running tasks have ended."""
-    return holder is not None and (holder.is_stopping or holder.is_stopped)
-
-
-def runs_tasks(holder: Consumer | None) -> bool:
-    """Whether the holder of the lock will run a new task."""
-    # `since` is None just after the lock was taken, when nobody can tell whether it is only borrowed.
-    return holder is not None and holder.since is not None and not (holder.is_borrowed or is_leaving(holder))
 
 
 class Duty(ABC):
@@ -111,7 +98,7 @@ class UntilDone:
             report: called each time that the worker has taken the lock, and while it waits for a stopping holder.
         """
         # A task's `sys.exit()` would end this worker and each of its successors, where nobody sees it.
-        self._parts.services.set_survives_exits(survives=True)
+        self._parts.status.set_survives_exits(survives=True)
         if self._duty is None:
             await self._run(report)
             return

@@ -9,7 +9,8 @@ from datetime import timedelta
 from operator import eq
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-from durable_queue._engine.registry.task_type import NO_LIMIT, TaskType
+from durable_queue._engine.registry.task_type import BROKEN_KEY, NO_LIMIT, TaskType
+from durable_queue._util.templates import Results
 from durable_queue.clock import QueueClock
 from durable_queue.tasks import StoredTask
 
@@ -182,3 +183,13 @@ def keys_of(task: StoredTask, task_type: TaskType | None, rates: Collection[Rate
         for rate in rates
         if rate.applies_to(task.type) and not (rate.is_by_limit_key and task.limit_key == NO_LIMIT)
     ]
+
+
+def limit_key_of(task: StoredTask, task_type: TaskType, results: Results | None = None) -> str:
+    """Return the key of a record, given the results that it takes as arguments."""
+    try:
+        return task_type.limit_key(task_type.decode(task, results, with_defaults=True))
+    except (KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException:  # noqa: BLE001 - the attempt will fail with it
+        return BROKEN_KEY

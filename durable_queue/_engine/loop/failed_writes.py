@@ -26,20 +26,18 @@ from functools import partial
 
 from durable_queue._core.claims import HITS_PER_WRITE
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.client.batching import Batching
 from durable_queue._engine.events.notifier import Notifier
-from durable_queue._engine.loop.batch import Batch, Batching
+from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
-from durable_queue._engine.storage_faults import Faults
+from durable_queue._engine.storage_faults import MAX_WRITE_FAILURES, Faults
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.errors import EncryptionError
 from durable_queue.storage._boundary import StorageBoundary
-
-MAX_WRITE_FAILURES = 3
-"""How often a write of the worker may fail before other tasks start ahead of it."""
 
 
 class FailedWrites:

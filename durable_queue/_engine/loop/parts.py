@@ -1,95 +1,49 @@
-"""The parts of a queue that keep its state.
+"""The parts that keep the state of a consumer.
 
-Each part owns its state. Others may read its public attributes, but they change it only through its methods.
-None of these parts runs a transaction. The worker, the writer, the lifecycle and the public calls are given `Parts`,
-and drive them; see `engine.py`.
+They follow the rules of `client/parts.py`. The worker and the lifecycle are given `Parts`, and drive them.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
-from datetime import timedelta
-from typing import TYPE_CHECKING, Literal, NamedTuple
 
-import cattrs
+import attrs
 
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.attempts.runner import Runners
-from durable_queue._engine.drafting import Drafter
-from durable_queue._engine.encrypting import Encrypting, encryption_layer
-from durable_queue._engine.events.notifier import Notifier
-from durable_queue._engine.hooks import Hooks
-from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.limits.meter import Meter
-from durable_queue._engine.loop.arrivals import Arrivals
-from durable_queue._engine.loop.batch import Batching
-from durable_queue._engine.loop.cancelled_keys import CancelledKeys
-from durable_queue._engine.loop.consumer_lock import ConsumerLockHandle
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.loop.failed_writes import FailedWrites
+from durable_queue._engine.loop.handoffs import HandOffs
 from durable_queue._engine.loop.housekeeping import Housekeeping
+from durable_queue._engine.loop.meter import Meter
 from durable_queue._engine.loop.outages import Outages
-from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.slots import Slots
-from durable_queue._engine.loop.task_log import TaskLog
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
-from durable_queue._engine.registry.registry import Registry
-from durable_queue._engine.run_status import RunStatus
-from durable_queue._engine.simulation import Pacer, WatchedStorage
-from durable_queue._engine.storage_faults import Faults
-from durable_queue.clock import QueueClock
-from durable_queue.storage import QueueStorage
-from durable_queue.storage._boundary import StorageBoundary
-
-if TYPE_CHECKING:
-    from durable_queue.adaptive import AdaptiveConcurrency
-    from durable_queue.encryption import Keys
-
-
-class Options(NamedTuple):
-    """The arguments of a `DurableQueue`, after they have been checked. `rerun_interrupted` is None if left out."""
-
-    clock: QueueClock
-    pacer: Pacer | None
-    hooks: Hooks
-    settings: OutcomeSettings
-    encryption: Keys | None
-    converter: cattrs.Converter | None
-    id_generator: Callable[[], str] | None
-    max_concurrent_tasks: int | AdaptiveConcurrency
-    max_tasks_per_process: int | None
-    process_initializer: Callable[[], object] | None
-    resolve_type: Callable[[str], object] | None
-    max_interruptions: int | None
-    on_unknown_type: Literal["fail", "hold"] | None
-    rerun_interrupted: bool | None
-    storage_retry_delay: timedelta
-    retention: timedelta | None
-    stop_grace: timedelta | None
-    standby: bool
-    starts_on_entry: bool
-    log_tracebacks: bool
+from durable_queue.health import QueueHealth
 
 
 class Parts(ABC):
-    """Makes the parts of one queue, each after those that it uses."""
+    """Makes the parts of a consumer, each after those that it uses."""
 
     # Without slots, Python takes a slow path for each attribute of an object that has more than 30.
     __slots__ = (
+        "_wake",
         "arrivals",
         "batching",
-        "cancelled_keys",
         "clock",
         "drafter",
         "encrypting",
         "failed",
         "faults",
+        "hand_offs",
         "hooks",
         "housekeeping",
         "interruptions",
@@ -115,63 +69,48 @@ class Parts(ABC):
         "undeclared",
     )
 
-    def __init__(self, given_storage: QueueStorage, options: Options, register: Callable[..., None]) -> None:
-        clock, hooks, settings = options.clock, options.hooks, options.settings
-        self.options, self.clock, self.hooks, self.settings = options, clock, hooks, settings
-        self.pacer = pacer = options.pacer
-        self.status = status = RunStatus()
-        self.notifier = notifier = Notifier(clock)
+    def __init__(self, client: ClientParts, writer: Writer, register: Callable[..., None]) -> None:
+        # What the consumer shares with the client's half
+        options, clock, storage, status = client.options, client.clock, client.storage, client.status
+        registry, limiter, notifier, faults = client.registry, client.limiter, client.notifier, client.faults
+        self.options, self.clock, self.storage, self.status = options, clock, storage, status
+        self.registry, self.limiter, self.notifier, self.faults = registry, limiter, notifier, faults
+        self.hooks, self.settings, self.pacer, self.log = (
+            client.hooks,
+            client.settings,
+            client.pacer,
+            client.log,
+        )
+        self.lock, self.arrivals, self.batching = client.lock, client.arrivals, client.batching
+        self.drafter, self.encrypting = client.drafter, client.encrypting
+        self._wake = writer.wake
 
-        # The storage
-        layer = encryption_layer(given_storage, options.encryption)
-        boundary = StorageBoundary if pacer is None else WatchedStorage
-        self.storage = storage = boundary(layer or given_storage)
-        self.encrypting = encrypting = Encrypting(storage, layer)
-        self.batching = Batching(is_atomic=storage.is_atomic)
-        self.faults = faults = Faults(clock, options.storage_retry_delay, notifier.emit, hooks, pacer)
         self.timers = timers = Timers(storage, clock, status, self._wake_if_started)
-        self.arrivals = Arrivals(
-            storage, notifier, status=status, timers=timers, on_requests=self._take_requests
-        )
-        self.lock = ConsumerLockHandle(storage, faults, self.arrivals)
-
-        # Types and their limits
-        self.registry = registry = Registry(
-            options.converter,
-            max_interruptions=options.max_interruptions,
-            on_unknown_type=options.on_unknown_type,
-            rerun_interrupted=options.rerun_interrupted,
-            why_encrypted=encrypting.error_of,
-        )
         self.resolver: Resolver | None = None
         if options.resolve_type is not None:
             self.resolver = Resolver(options.resolve_type, register, registry, timers.wake_to_claim)
-        self.drafter = drafter = Drafter(registry, clock, options.id_generator, hooks, pacer)
-        self.cancelled_keys = CancelledKeys(registry)
-        self.limiter = limiter = Limiter(clock, registry, timers.wake_to_claim_threadsafe)
-        self.log = TaskLog(
-            registry, is_confidential=layer is not None, shows_tracebacks=options.log_tracebacks
-        )
 
         # Attempts
         self.runners = Runners()
         self.outages = Outages(storage, clock, self._wake_if_started)
         self.meter = Meter(clock.monotonic)
         self.interruptions = Interruptions(registry.interruption_of)
-        self.progress = ProgressBoard(clock, notifier.emit, lambda: self.slots.attempts)
+        self.progress = ProgressBoard(clock, notifier, lambda: self.slots.attempts)
         self.services = Services(
             storage,
             clock,
             faults,
             limiter=limiter,
             progress=self.progress,
-            drafter=drafter,
-            encrypting=encrypting,
+            drafter=self.drafter,
+            encrypting=self.encrypting,
             is_started=lambda: status.is_started,
-            pacer=pacer,
+            survives_exits=lambda: status.survives_exits,
+            pacer=self.pacer,
         )
         self.slots = slots = Slots(
             options.max_concurrent_tasks,
+            is_default=options.has_default_slots,
             status=status,
             registry=registry,
             services=self.services,
@@ -183,6 +122,7 @@ class Parts(ABC):
             prepare_exit=self._prepare_exit,
             wake=self._wake,
         )
+        self.hand_offs = HandOffs(client, writer, slots, self.progress, self.services.cache)
 
         # What the worker has yet to write
         self.ready = ready = ReadyIndexes(storage, clock, registry, limiter, slots)
@@ -190,7 +130,7 @@ class Parts(ABC):
         self.housekeeping = Housekeeping(
             status,
             registry,
-            settings,
+            self.settings,
             timers,
             ready=ready,
             undeclared=self.undeclared,
@@ -213,17 +153,26 @@ class Parts(ABC):
         self.ready.cache.resize(count)
         self.slots.fix_count(count)
 
+    def complete_health(self, health: QueueHealth) -> QueueHealth:
+        """Return the state of the client's half together with that of these parts."""
+        failures, fault = max(
+            [(self.faults.consecutive, self.faults.fault)]
+            + [(single.failures, single.fault) for single in self.failed.by_task.values()]
+        )
+        return attrs.evolve(
+            health,
+            slots_used=self.failed.slots_used,
+            slots_allowed=self.slots.count,
+            throughput=self.meter.throughput(),
+            durations=self.meter.durations(),
+            storage_failures=failures,
+            storage_fault=fault if failures else None,
+            outage=self.outages.oldest(),
+        )
+
     def _wake_if_started(self) -> None:
         if self.status.is_started:
             self._wake()
-
-    @abstractmethod
-    def _wake(self) -> None:
-        """Have the writer look for work."""
-
-    @abstractmethod
-    def _take_requests(self) -> None:
-        """Have the requests of other programs carried out."""
 
     @abstractmethod
     def _prepare_exit(self, attempt: Attempt) -> Awaitable[bool]:

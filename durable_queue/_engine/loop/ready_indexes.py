@@ -26,9 +26,9 @@ from durable_queue._core.precedence import Precedence
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import Waiter, WaitingLines
-from durable_queue._engine.limits.keyed import KeyedReady
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.limits.rates import microseconds
+from durable_queue._engine.loop.keyed import KeyedReady
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.registry.registry import Registry
 from durable_queue.clock import EPOCH, QueueClock

@@ -19,10 +19,10 @@ from durable_queue._engine.attempts.attempt import Attempt, Stopped
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.runner import Runners
+from durable_queue._engine.client.task_log import log_not_interrupted
 from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.limits.limiter import ClaimLimits
-from durable_queue._engine.limits.meter import Meter
-from durable_queue._engine.loop.task_log import log_not_interrupted
+from durable_queue._engine.loop.meter import Meter
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.notices import NOT_INTERRUPTED
 from durable_queue._engine.registry.registry import Registry
@@ -31,7 +31,7 @@ from durable_queue.clock import TimerHandle
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
-    from durable_queue._engine.limits.tuner import SlotTuner
+    from durable_queue._engine.loop.tuner import SlotTuner
     from durable_queue.adaptive import AdaptiveConcurrency
 
 SUSPENSION = timedelta(seconds=1)
@@ -59,6 +59,7 @@ class Slots:
         self,
         wanted: int | AdaptiveConcurrency,
         *,
+        is_default: bool,
         status: RunStatus,
         registry: Registry,
         services: Services,
@@ -74,11 +75,11 @@ class Slots:
         if isinstance(wanted, int):
             self.count = self.most = wanted
         else:
-            from durable_queue._engine.limits import tuner  # noqa: PLC0415 - most programs fix the number
+            from durable_queue._engine.loop import tuner  # noqa: PLC0415 - most programs fix the number
 
             self.count, self.most = wanted.min, wanted.max
             self.tuner = tuner.SlotTuner(wanted, services.clock, meter, self._set_tuned_count)
-        self.is_default = False
+        self.is_default = is_default
         self.attempts: dict[str, Attempt] = {}
         self.ended: list[Attempt] = []
         self.interrupted: list[str] = []
@@ -122,10 +123,6 @@ class Slots:
         """Return the limits for the claims of a transaction that also writes the outcomes of some attempts."""
         staying = set(self.attempts.values()).difference(ending)
         return self._services.limiter.limits([attempt.task for attempt in staying])
-
-    def mark_default(self) -> None:
-        """Note that the queue was made without a number of slots."""
-        self.is_default = True
 
     def fix_count(self, count: int) -> None:
         """Have exactly this many slots from now on; safe to call from any thread."""

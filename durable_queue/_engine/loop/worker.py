@@ -14,28 +14,34 @@ The writer calls `refresh`, which arms the timers, when nothing is left to write
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+
 from durable_queue._core.children import conclude_with
 from durable_queue._core.dependencies import leaves_inputs, settle
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.attempts.errors import remarks_on_options
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.work import Work
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.claimer import Claimer
 from durable_queue._engine.loop.parts import Parts
-from durable_queue.events import TaskFailed, TaskRetryScheduled
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, TaskStatus
 
 REFRESH_EVERY = 0.1
 """Seconds between two checks for due tasks in a queue that is never idle."""
 
 
-class Worker:
+class Worker(Work[Batch]):
     """Decides what a started queue writes, apart from calls.
 
     Attributes:
         claimer: fills its free slots.
     """
 
-    def __init__(self, parts: Parts, claimer: Claimer) -> None:
+    def __init__(self, client: ClientParts, parts: Parts, claimer: Claimer) -> None:
+        super().__init__(client)
         self._parts = parts
+        self.failed = parts.failed
         self.claimer = claimer
         self._refresh_at = 0.0
 
@@ -81,7 +87,6 @@ class Worker:
         )
 
     def take_batch(self) -> Batch | None:
-        """Return the work that is due, or None."""
         parts = self._parts
         if not parts.status.is_started or parts.failed.is_backing_off or parts.status.process.in_forked_child:
             return None
@@ -103,17 +108,24 @@ class Worker:
             parts.ready.cache.note_idle()
         return None
 
-    async def decide(self, batch: Batch, tx: Transaction) -> None:
-        """Put a batch into a transaction."""
-        generation = self._parts.timers.generation
-        finished = await self._conclude_attempts(batch, tx)
-        if self._is_housekeeping_due(batch, tx):
-            finished |= {task.id: task for task in await self._parts.housekeeping.run(tx)}
-        if (needed := self._may_affect_others(finished, tx)) or tx.by_dependency:
-            await settle(tx, needed, alone=not tx.new)
-        await self.claimer.claim_into(tx, batch, generation)
-        if tx.used_runs:
-            await self._parts.housekeeping.plan_next_runs(tx)
+    async def decide(self, batch: Batch, tx: Transaction) -> Transaction:
+        try:
+            generation = self._parts.timers.generation
+            finished = await self._conclude_attempts(batch, tx)
+            if self._is_housekeeping_due(batch, tx):
+                finished |= {task.id: task for task in await self._parts.housekeeping.run(tx)}
+            if (needed := self._may_affect_others(finished, tx)) or tx.by_dependency:
+                await settle(tx, needed, alone=not tx.new)
+            await self.claimer.claim_into(tx, batch, generation)
+            if tx.used_runs:
+                await self._parts.housekeeping.plan_next_runs(tx)
+        except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
+            self._parts.failed.report(batch, error, is_write=False)
+            self._parts.failed.retry_later(batch)
+            return tx.only([])
+        if not tx.records:
+            self.finish(batch, tx)
+        return tx
 
     async def _conclude_attempts(self, batch: Batch, tx: Transaction) -> dict[str, StoredTask]:
         """Put the outcomes into the transaction, and return the tasks that have ended for good, by id."""
@@ -153,7 +165,6 @@ class Worker:
         ]
 
     def observe(self, tx: Transaction) -> None:
-        """Follow a stored transaction, whether or not the worker had a part in it."""
         parts = self._parts
         self._record_ends(tx)
         if parts.slots.attempts:
@@ -181,12 +192,12 @@ class Worker:
             if task.hand_off_reference is not None and task.status is not TaskStatus.RUNNING:
                 parts.outages.discard_unwatched(task_id)
                 parts.meter.record_hand_off(task, event)
-            if event is TaskFailed:
+            if event == "failed":
                 if (attempt := parts.slots.attempts.get(task_id)) is None:
                     parts.log.task_failed(task)
                 else:
-                    parts.log.task_failed(task, attempt.raised_at, attempt.outcome)
-            elif event is TaskRetryScheduled:
+                    parts.log.task_failed(task, attempt.raised_at, remarks_on_options(attempt.outcome))
+            elif event == "retry_scheduled":
                 parts.log.retry_scheduled(task)
             if task.held and task.hold_reason == "parked" and not self._is_running_here(task):
                 parts.log.parked(task)
@@ -195,7 +206,6 @@ class Worker:
         return task.status is TaskStatus.RUNNING and task.id in self._parts.slots.attempts
 
     def finish(self, batch: Batch, tx: Transaction) -> None:
-        """Free the slots of the stored outcomes, and call the handlers of the stored claims."""
         parts, failed = self._parts, self._parts.failed
         if parts.faults.is_failing:
             parts.faults.clear(wrote=bool(tx.records), quiet=bool(failed.waiting or failed.singles))
@@ -211,11 +221,9 @@ class Worker:
 
     @property
     def is_refresh_overdue(self) -> bool:
-        """Whether a busy queue has to `refresh` now, so that it notices the tasks that have become due."""
         return self._parts.status.is_started and self._parts.clock.monotonic() >= self._refresh_at
 
     async def refresh(self) -> None:
-        """Report unreadable records, check what has become due, and arm the timers."""
         parts, status = self._parts, self._parts.status
         self._refresh_at = parts.clock.monotonic() + REFRESH_EVERY
         if not status.is_started or parts.failed.is_backing_off or status.process.in_forked_child:
@@ -233,3 +241,35 @@ class Worker:
         else:
             if status.is_started:
                 parts.timers.arm(can_claim=self.claimer.free_slots() > 0)
+
+    # What the writer asks of single parts
+
+    @property
+    def has_stale_timers(self) -> bool:
+        return self._parts.timers.has_changed
+
+    @property
+    def has_outcomes(self) -> bool:
+        return bool(self._parts.slots.ended)
+
+    @property
+    def has_refused_writes(self) -> bool:
+        return bool(self._parts.failed.waiting)
+
+    def take_single(self) -> Batch | None:
+        return self._parts.failed.take_single() if self._parts.failed.singles else None
+
+    def let_begin(self, batch: Batch) -> Awaitable[None]:
+        return self._parts.slots.let_begin(batch.claimed)
+
+    async def plan_next_runs(self, tx: Transaction) -> None:
+        await self._parts.housekeeping.plan_next_runs(tx)
+
+    def note_failed_write(self) -> None:
+        self._parts.ready.note_failed_write()
+
+    def note_unseen_changes(self) -> None:
+        self._parts.housekeeping.note_unseen_changes()
+
+    def suspend(self) -> None:
+        self._parts.slots.suspend_claims()

@@ -6,8 +6,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from datetime import timedelta
 from operator import attrgetter
 
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.events.notifier import StreamWaiter
-from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._util.frames import without_our_frames
 from durable_queue._util.loops import call_in

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, TypeVar
 
 import durable_queue.mailbox
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.attempts.progress import PROGRESS_INTERVAL
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Caller, Writer
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Caller, Writer
+from durable_queue._engine.handlers.reports import PROGRESS_INTERVAL
 from durable_queue._engine.methods.operation_base import Operation, Query, Target
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.storage_faults import fault_of
@@ -47,13 +47,12 @@ class Dispatcher:
         with_contents: the caller of a local change that stores a payload, a result or an error.
     """
 
-    def __init__(self, parts: Parts, writer: Writer, target: Target) -> None:
-        self._parts = parts
-        self._storage, self._status = parts.storage, parts.status
-        self._writer = writer
+    def __init__(self, target: Target) -> None:
+        self._storage, self._status = target.storage, target.status
+        self._writer = writer = target.writer
         self._target = target
         self._local = Caller(writer)
-        self.with_contents = _CallerWithContents(writer, parts)
+        self.with_contents = _CallerWithContents(writer, target)
         self._jobs: dict[str, asyncio.Task[None]] = {}
         self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
@@ -89,10 +88,10 @@ class Dispatcher:
             return answer
         await operation.prepare_request(self._target, self._storage)
         sending = self._send(operation, self._serve_if_possible)
-        if self._parts.pacer is None:
+        if self._target.pacer is None:
             return await sending
         why = "the consumer has not answered a request, and may be waiting for its storage_retry_delay"
-        return await self._parts.pacer.limit(sending, why, at_least=LEAST_PATIENCE)
+        return await self._target.pacer.limit(sending, why, at_least=LEAST_PATIENCE)
 
     def _run(
         self, operation: Operation[T], caller: Caller, request_id: str | None = None
@@ -116,9 +115,9 @@ class Dispatcher:
         from durable_queue._engine.methods.replies import Reply
 
         mailbox, consumer = self._storage.consumer_mailbox, None
-        if mailbox is None or self._parts.lock.is_ours:
+        if mailbox is None or self._target.lock.is_ours:
             return Reply()
-        waited, is_late = Stopwatch(self._parts.clock), False
+        waited, is_late = Stopwatch(self._target.clock), False
 
         async def meanwhile() -> None:
             nonlocal is_late
@@ -147,8 +146,8 @@ class Dispatcher:
         from durable_queue._engine.methods.operations import Progress
 
         reports = (await self.ask(Progress())).answer
-        self._progress = reports or {}, Stopwatch(self._parts.clock)
-        return self._parts.progress.latest() if reports is None else dict(reports)
+        self._progress = reports or {}, Stopwatch(self._target.clock)
+        return self._target.latest_progress() if reports is None else dict(reports)
 
     def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return what the consumer said last about a task, and ask it again for the next call."""
@@ -168,11 +167,11 @@ class Dispatcher:
     async def _send(self, operation: Operation[T], meanwhile: Callable[[], Awaitable[object]]) -> T:
         from durable_queue._engine.methods.bodies import Bodies
 
-        bodies = await self._writer.read(Bodies.for_caller(operation, self._parts.encrypting))
+        bodies = await self._writer.read(Bodies.for_caller(operation, self._target.encrypting))
         asking = self._mailbox.ask(
             operation.name,
             bodies.arguments_of(operation),
-            clock=self._parts.clock,
+            clock=self._target.clock,
             meanwhile=meanwhile,
             is_repeatable=isinstance(operation, Query),
             # Only when needed: an adapter may have overridden this method before it had the argument.
@@ -234,7 +233,7 @@ class Dispatcher:
 
     async def _retry(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._parts.faults.retry(
+            await self._target.faults.retry(
                 "request", work, while_=lambda: self._status.is_started, is_write=True
             )
         except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
@@ -265,7 +264,7 @@ class Dispatcher:
         from durable_queue._engine.methods.bodies import Bodies
 
         while (request := await self._mailbox.get(request_id)) is not None and not request.is_answered:
-            bodies = Bodies.for_consumer(request, self._parts.encrypting)
+            bodies = Bodies.for_consumer(request, self._target.encrypting)
             if bodies.lacks_key and not self._status.is_started:
                 # Leave the request to a program that has the key: its sender, or the next consumer.
                 return
@@ -292,7 +291,7 @@ class Dispatcher:
 class _CallerWithContents(Caller):
     """A caller in this process, whose keys are checked in its transaction unless the start has done that."""
 
-    def __init__(self, writer: Writer, parts: Parts) -> None:
+    def __init__(self, writer: Writer, parts: ClientParts) -> None:
         super().__init__(writer)
         self._parts = parts
 

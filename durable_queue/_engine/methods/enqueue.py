@@ -11,9 +11,9 @@ from durable_queue._core.admission import Draft, admit
 from durable_queue._core.keys import Access, NeedsLockError
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.drafting import Drafter, Drafting, Node
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Writer
 from durable_queue._engine.methods.dropped_calls import (
     warn_if_cancelled,
     warn_if_different,
@@ -66,7 +66,7 @@ def ids_of(nodes: Sequence[Node], id_of: Mapping[str, str]) -> dict[str, str]:
 
 
 def enqueue(
-    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None], *, warns: bool
+    nodes: Sequence[Node], parts: ClientParts, writer: Writer, check_open: Callable[[], None], *, warns: bool
 ) -> Awaitable[dict[str, str]]:
     """Store the tasks of one call, and return their ids by name, in order.
 
@@ -77,7 +77,7 @@ def enqueue(
 
 
 async def _store_with_hooks(
-    nodes: Sequence[Node], parts: Parts, writer: Writer, check_open: Callable[[], None], *, warns: bool
+    nodes: Sequence[Node], parts: ClientParts, writer: Writer, check_open: Callable[[], None], *, warns: bool
 ) -> dict[str, str]:
     with parts.drafter.enqueueing(nodes) as call:
         ids = await _store(nodes, parts, writer, check_open, call.metadata, warns=warns)
@@ -87,7 +87,7 @@ async def _store_with_hooks(
 
 async def _store(
     nodes: Sequence[Node],
-    parts: Parts,
+    parts: ClientParts,
     writer: Writer,
     check_open: Callable[[], None],
     metadata: Mapping[str, str] | None = None,
@@ -106,7 +106,7 @@ async def store_drafts(
     nodes: Sequence[Node],
     drafts: Sequence[Draft],
     created_at: datetime,
-    parts: Parts,
+    parts: ClientParts,
     writer: Writer,
     *,
     warns: bool,

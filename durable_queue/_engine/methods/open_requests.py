@@ -16,7 +16,7 @@ from itertools import takewhile
 from typing import TypeVar
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.loop.writer import Caller
+from durable_queue._engine.client.writer import Caller
 from durable_queue._engine.methods.bodies import Bodies
 from durable_queue._engine.methods.operation_base import Operation, Query, Target
 from durable_queue._engine.methods.operations import OPERATIONS
@@ -84,7 +84,7 @@ class _Within(Caller):
     ) -> T:
         answer = await decide(self.tx)
         if self.tx.used_runs:
-            await self.target.parts.housekeeping.plan_next_runs(self.tx)
+            await self.target.consumer.housekeeping.plan_next_runs(self.tx)
         if on_written is not None:
             self._after_write.append(partial(on_written, answer))
         return answer
@@ -97,7 +97,7 @@ def _fits_one_transaction(request: Request) -> bool:
 
 async def _carry_out(request: Request, caller: _Within) -> None:
     """Put the changes of a request into the transaction, together with its answer or its error."""
-    tx, parts = caller.tx, caller.target.parts
+    tx, parts = caller.tx, caller.target
     bodies, mark = Bodies.for_consumer(request, parts.encrypting), len(tx.journal)
     if bodies.lacks_key and not parts.status.is_started:
         # Leave the request to a program that has the key: its sender, or the next consumer.

@@ -5,29 +5,50 @@ They have a module of their own so that a script does not have to load `operatio
 
 from __future__ import annotations
 
-from typing import Any, ClassVar, Generic, TypeVar
+from abc import abstractmethod
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Caller, Writer
-from durable_queue._engine.methods.handoffs import HandOffs
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Caller, Writer
 from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.waits import Waits
+from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.storage import QueueStorage
+
+if TYPE_CHECKING:
+    from durable_queue._engine.loop.parts import Parts
 
 T = TypeVar("T")
 
 
-class Target:
-    """The queue in which an operation runs."""
+class Target(ClientParts):
+    """The engine in which an operation runs, as far as an operation needs it; see `Engine`."""
 
-    def __init__(
-        self, parts: Parts, writer: Writer, queries: Queries, hand_offs: HandOffs, waits: Waits
-    ) -> None:
-        self.parts, self.writer = parts, writer
-        self.queries, self.hand_offs, self.waits = queries, hand_offs, waits
-        self.outdated_calls = OutdatedCalls(parts)
+    writer: Writer
+    queries: Queries
+    waits: Waits
+    outdated_calls: OutdatedCalls
+
+    @property
+    @abstractmethod
+    def consumer(self) -> Parts:
+        """The consumer's half, which is made at its first use. A queue that has had the lock has one."""
+
+    @property
+    @abstractmethod
+    def consumer_if_made(self) -> Parts | None:
+        """The consumer's half, or None if the queue has not needed one."""
+
+    def latest_progress(self) -> dict[str, ProgressReport]:
+        """Return the latest report about each task that runs in this queue; for any thread."""
+        return consumer.progress.latest() if (consumer := self.consumer_if_made) else {}
+
+    def own_health(self) -> QueueHealth:
+        """Return the state of this queue as far as it is in memory."""
+        health = self.queries.health()
+        return consumer.complete_health(health) if (consumer := self.consumer_if_made) else health
 
 
 class Operation(Generic[T]):
@@ -50,7 +71,7 @@ class Operation(Generic[T]):
 
     async def run(self, target: Target, caller: Caller) -> T | Operation[T]:
         """Make at most one transaction, and return the answer or what remains to be done."""
-        return await caller.change(self.decide, lambda _: self.written(target.parts))
+        return await caller.change(self.decide, lambda _: self.written(target.consumer))
 
     async def decide(self, tx: Transaction) -> T | Operation[T]:
         """Put the changes into the transaction, for an operation that does not override `run`."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from os import urandom
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import attrs
 
@@ -30,10 +30,8 @@ from durable_queue._core import (
 )
 from durable_queue._core.retrying_many import Hazard
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.attempts.errors import failed_outcome
+from durable_queue._engine.client.writer import Caller
 from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Caller
 from durable_queue._engine.methods.operation_base import Operation, Query, T, Target
 from durable_queue._engine.methods.situation import explain_here
 from durable_queue._util.json_text import JsonText
@@ -43,11 +41,14 @@ from durable_queue.errors import DecryptionError, TaskNotFoundError
 from durable_queue.explanations import Explanation, GroupExplanation
 from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.letters import DeadReason, ReplayResult
-from durable_queue.outcomes import Completed, Outcome
+from durable_queue.outcomes import Completed
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask, TaskStatus
+
+if TYPE_CHECKING:
+    from durable_queue._engine.loop.parts import Parts
 
 MAX_LEFT = 10
 """How many of the texts that it could not rewrite a rotation names."""
@@ -83,7 +84,9 @@ class Cancel(Operation[bool]):
             await target.outdated_calls.check_cancel(tx, self.task_id)
             return answer
 
-        return await caller.change(decide, lambda _: target.parts.slots.cancel(cancelled, force=self.force))
+        return await caller.change(
+            decide, lambda _: target.consumer.slots.cancel(cancelled, force=self.force)
+        )
 
 
 @attrs.define(repr=False, eq=False)
@@ -122,7 +125,7 @@ class Retry(Operation[str]):
             suspects[:] = await target.outdated_calls.suspects_in(tx, mark)
             return self.task_id
 
-        await caller.change(decide, lambda _: self.written(target.parts))
+        await caller.change(decide, lambda _: self.written(target.consumer))
         if suspects:
             await target.outdated_calls.check_retry(suspects)
         return self.task_id
@@ -219,7 +222,7 @@ class Hold(Operation[int]):
             return count
 
         return await caller.change(
-            decide, (lambda _: target.parts.slots.interrupt_for_hold(running)) if self.interrupt else None
+            decide, (lambda _: target.consumer.slots.interrupt_for_hold(running)) if self.interrupt else None
         )
 
 
@@ -248,9 +251,9 @@ class Reschedule(Operation[str]):
         async def decide(tx: Transaction) -> str:
             if self.delay is not None or self.run_at is not None:
                 await _refuse_interrupted(target, tx, self.task_id)
-            return await self.decide(tx, target.parts.drafter.random_bytes)
+            return await self.decide(tx, target.drafter.random_bytes)
 
-        return await caller.change(decide, lambda _: self.written(target.parts))
+        return await caller.change(decide, lambda _: self.written(target.consumer))
 
     async def decide(self, tx: Transaction, random_bytes: Callable[[int], bytes] = urandom) -> str:
         return await rescheduling.reschedule(
@@ -362,17 +365,19 @@ class CompleteHandOff(Operation[bool]):
     given: Any = attrs.field(init=False, default=Any)
 
     async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
-        if target.parts.registry.types and (task := await storage.get(self.task_id)):
+        if target.registry.types and (task := await storage.get(self.task_id)):
             self._check(target, task)
 
     def _check(self, target: Target, task: StoredTask) -> None:
-        if task_type := target.parts.registry.types.get(task.type):
+        if task_type := target.registry.types.get(task.type):
             task_type.check_reported(self.result, self.given)
 
     async def run(self, target: Target, caller: Caller) -> bool:
         check = partial(self._check, target)
         outcome = Completed(result_text=self.result, result_facts=self.result_facts)
-        return await target.hand_offs.report(self.task_id, self.reference, lambda _: outcome, caller, check)
+        return await target.consumer.hand_offs.report(
+            self.task_id, self.reference, lambda _: outcome, caller, check
+        )
 
 
 @attrs.define(repr=False, eq=False)
@@ -391,23 +396,14 @@ class FailHandOff(Operation[bool]):
     async def prepare_request(self, target: Target, storage: QueueStorage) -> None:
         # Only here is the error whole, with its cause and the attributes that are not JSON.
         task = await storage.get(self.task_id)
-        if task is not None and (task_type := target.parts.registry.types.get(task.type)):
+        if task is not None and (task_type := target.registry.types.get(task.type)):
             self.may_retry = None if task_type.retry_if is None else task_type.may_retry(self.error)
             self.delay = task_type.delay_for(self.error)
 
     async def run(self, target: Target, caller: Caller) -> bool:
-        def outcome_of(task: StoredTask) -> Outcome:
-            task_type = target.parts.registry.types.get(task.type)
-            outcome = failed_outcome(task, task_type, self.error, at=target.parts.clock.now())
-            # An error from another process has no frames.
-            return attrs.evolve(
-                outcome,
-                failure=attrs.evolve(outcome.failure, stack_trace=self.trace),
-                may_retry=outcome.may_retry if self.may_retry is None else self.may_retry,
-                delay=outcome.delay if self.delay is None else self.delay,
-            )
-
-        return await target.hand_offs.report(self.task_id, self.reference, outcome_of, caller)
+        hand_offs = target.consumer.hand_offs
+        outcome_of = partial(hand_offs.failure, self.error, self.trace, self.may_retry, self.delay)
+        return await hand_offs.report(self.task_id, self.reference, outcome_of, caller)
 
 
 @attrs.define(repr=False, eq=False)
@@ -435,7 +431,7 @@ class Reencrypt(Operation[int]):
     left: tuple[str, ...] = ()
 
     async def run(self, target: Target, caller: Caller) -> int | Operation[int]:
-        return await caller.change(lambda tx: self._next_batch(tx, target.parts.encrypting))
+        return await caller.change(lambda tx: self._next_batch(tx, target.encrypting))
 
     async def _next_batch(self, tx: Transaction, encrypting: Encrypting) -> int | Operation[int]:
         from durable_queue.encryption._requests import rewritten_body  # noqa: PLC0415 - as below
@@ -502,7 +498,7 @@ class Health(Query[QueueHealth]):
 
     async def run(self, target: Target, caller: Caller) -> QueueHealth:
         # The caller counts the tasks itself, which would hold up the consumer's writes.
-        return target.queries.health()
+        return target.own_health()
 
 
 @attrs.define(repr=False, eq=False)
@@ -511,7 +507,7 @@ class Progress(Query[dict[str, ProgressReport]]):
     has_contents = True
 
     async def run(self, target: Target, caller: Caller) -> dict[str, ProgressReport]:
-        return target.parts.progress.latest()
+        return target.latest_progress()
 
 
 OPERATIONS: dict[str, type[Operation[Any]]] = {
@@ -545,9 +541,7 @@ OPERATIONS: dict[str, type[Operation[Any]]] = {
 
 async def _refuse_interrupted(target: Target, tx: Transaction, task_id: str) -> None:
     # The lock can be borrowed only while no queue runs tasks.
-    if target.parts.lock.is_on_loan and (
-        error := operations.refusal_without_consumer(await tx.require(task_id))
-    ):
+    if target.lock.is_on_loan and (error := operations.refusal_without_consumer(await tx.require(task_id))):
         raise error
 
 

@@ -9,7 +9,7 @@ from durable_queue._core.outdated import Bookmarks, OutdatedSearch
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.trees import parents_above
 from durable_queue._engine import notices
-from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.notices import Notice, Notices
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -28,7 +28,7 @@ _REUSE_SECONDS = 60.0
 class OutdatedCalls:
     """The warnings of one queue object, and what it remembers of its searches for newer calls."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: ClientParts) -> None:
         self._clock, self._storage = parts.clock, parts.storage
         # Not those of the registry, because a program can retry and cancel tasks without registering their functions.
         self._notices: dict[str, Notices] = {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Awaitable, Collection, ItemsView, Iterable, Iterator, KeysView
+from collections.abc import Awaitable, Callable, Collection, ItemsView, Iterable, Iterator, KeysView
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, TypeAlias
 
@@ -11,8 +11,8 @@ import attrs
 
 from durable_queue._core.failures import reason_of, status_of
 from durable_queue._core.surveying import survey_from_outside
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.methods.tree_counts import tasks_of_tree
 from durable_queue._util.storage_faults import fault_of, with_cause
 from durable_queue.health import QueueHealth
@@ -42,7 +42,7 @@ else:
 class Queries:
     """Reads for the application; see the methods of the same names in `DurableQueue`."""
 
-    def __init__(self, parts: Parts, writer: Writer) -> None:
+    def __init__(self, parts: ClientParts, writer: Writer) -> None:
         self._parts = parts
         self._writer = writer
 
@@ -132,31 +132,26 @@ class Queries:
         return found
 
     def health(self) -> QueueHealth:
-        """Return the state of the queue as far as it is in memory."""
-        parts = self._parts
-        failures, fault = max(
-            [(parts.faults.consecutive, parts.faults.fault)]
-            + [(single.failures, single.fault) for single in parts.failed.by_task.values()]
-        )
+        """Return the state of the queue as far as the client's half has it in memory."""
+        parts, faults = self._parts, self._parts.faults
         return QueueHealth(
             at=parts.clock.now(),
             run_state=parts.status.state,
-            slots_used=parts.failed.slots_used,
-            slots_allowed=parts.slots.count,
-            throughput=parts.meter.throughput(),
-            durations=parts.meter.durations(),
-            storage_failures=failures,
-            storage_fault=fault if failures else None,
+            slots_used=0,
+            slots_allowed=parts.options.first_slots,
+            throughput=0.0,
+            durations={},
+            storage_failures=faults.consecutive,
+            storage_fault=faults.fault if faults.consecutive else None,
             recovery=parts.status.recovery,
-            outage=parts.outages.oldest(),
         )
 
-    async def whole_health(self, reply: Reply[QueueHealth]) -> QueueHealth:
+    async def whole_health(self, reply: Reply[QueueHealth], own: Callable[[], QueueHealth]) -> QueueHealth:
         """Return the consumer's state, or else this queue's, with the counts of the storage unless it fails."""
         counts, count_fault = await self.survey(
             is_consumed=bool(reply.answer) or self._parts.status.is_started
         )
-        health = attrs.evolve(reply.answer or self.health(), consumer=reply.consumer, **counts)
+        health = attrs.evolve(reply.answer or own(), consumer=reply.consumer, **counts)
         if reply.consumer and (why := reply.why_unanswered):
             warning = f"this is the stored state only: {why}"
             return attrs.evolve(

@@ -8,8 +8,8 @@ from datetime import timedelta
 from durable_queue._core import scheduling
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.operation_base import Target
 from durable_queue.errors import QueueInUseError
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask
@@ -19,7 +19,7 @@ TRIES, TRY_AFTER = 20, 0.1
 
 
 async def schedule_function(
-    parts: Parts,
+    target: Target,
     dispatcher: Dispatcher,
     rule: ScheduleRule,
     factory: TaskFactory,
@@ -34,16 +34,16 @@ async def schedule_function(
         try:
             return await dispatcher.with_contents.change(
                 lambda tx: scheduling.set_up(tx, rule, factory, expires_in),
-                lambda _: parts.housekeeping.set_factory(rule.name, factory),
+                lambda _: target.consumer.housekeeping.set_factory(rule.name, factory),
             )
         except QueueInUseError as error:
-            if not parts.options.standby:
+            if not target.options.standby:
                 raise QueueInUseError(
                     "another queue consumes this storage; a function cannot be sent there, so schedule a task"
                 ) from error
         # Otherwise the schedule would repeat its last task after a take-over.
-        parts.housekeeping.set_factory(rule.name, factory)
-        if run := await scheduling.find(Transaction(parts.storage, parts.clock.now()), rule, expires_in):
+        target.consumer.housekeeping.set_factory(rule.name, factory)
+        if run := await scheduling.find(Transaction(target.storage, target.clock.now()), rule, expires_in):
             return run
         await asyncio.sleep(TRY_AFTER)
     raise QueueInUseError(

@@ -6,7 +6,7 @@ import math
 from collections.abc import Awaitable, Callable
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import attrs
 
@@ -14,17 +14,23 @@ from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.labels import with_short
 from durable_queue._core.outdated import Bookmarks
+from durable_queue._core.precedence import Precedence
 from durable_queue._core.transaction import Transaction
+from durable_queue._core.transitions import changed
+from durable_queue._core.waiting_lines import WaitingLines
+from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.limits.limiter import Obstacle
-from durable_queue._engine.limits.rates import microseconds
-from durable_queue._engine.loop.failed_writes import MAX_WRITE_FAILURES
-from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.limits.rates import limit_key_of, microseconds
 from durable_queue._engine.methods.operation_base import Target
 from durable_queue._engine.methods.replies import Reply
+from durable_queue._engine.storage_faults import MAX_WRITE_FAILURES
 from durable_queue.clock import later
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
 from durable_queue.health import RunState
 from durable_queue.tasks import StoredTask, TaskFailure
+
+if TYPE_CHECKING:
+    from durable_queue._engine.loop.parts import Parts
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
 
@@ -36,17 +42,17 @@ async def explain_with(
     subject: str,
 ) -> _Explained:
     """Return the explanation that the consumer has sent, or else the best one that this queue can give."""
-    parts, why = target.parts, reply.why_unanswered
+    why = reply.why_unanswered
     # A program that knows no type at all only looks at the file.
-    only_reads = parts.storage.consumer_mailbox is not None and not (
-        parts.registry.types or parts.status.is_started
+    only_reads = target.storage.consumer_mailbox is not None and not (
+        target.registry.types or target.status.is_started
     )
     is_elsewhere = why is not None or only_reads
     found = reply.answer or await explain_here(target, rule, subject, is_elsewhere=is_elsewhere)
     if why is not None:
         found = unanswered(found, why, reply.fault)
-    has_consumer = reply.consumer is not None or parts.status.state not in (RunState.IDLE, RunState.STANDBY)
-    label = partial(with_short, now=parts.clock.now(), has_consumer=has_consumer)
+    has_consumer = reply.consumer is not None or target.status.state not in (RunState.IDLE, RunState.STANDBY)
+    label = partial(with_short, now=target.clock.now(), has_consumer=has_consumer)
     if isinstance(found, GroupExplanation):
         return attrs.evolve(found, members=tuple(map(label, found.members)))
     return label(found)
@@ -60,52 +66,79 @@ async def explain_here(
     is_elsewhere: bool = False,
 ) -> _Explained:
     """Explain a task or a group; `is_elsewhere` if another program runs it, so the types here say nothing."""
-    situation = _situation(target.parts, target.outdated_calls.recent_bookmarks())
+    situation = _idle_situation(target, target.outdated_calls.recent_bookmarks())
+    if consumer := target.consumer_if_made:
+        situation = _with_consumer(situation, consumer)
     if is_elsewhere:
         situation = attrs.evolve(
             situation, has_handler=lambda _: True, parked_failure=lambda _: None, obstacles=lambda _: ()
         )
-    return await target.writer.read(
-        rule(Transaction(target.parts.storage, situation.now), subject, situation)
+    return await target.writer.read(rule(Transaction(target.storage, situation.now), subject, situation))
+
+
+def _idle_situation(parts: ClientParts, bookmarks: Bookmarks) -> Situation:
+    """Return the situation of a queue that has never run a task."""
+    now, limiter, registry, faults = parts.clock.now(), parts.limiter, parts.registry, parts.faults
+    limits = limiter.limits([])
+    precedence = Precedence(
+        WaitingLines(on_join=lambda _: None, on_recall=lambda _: None),
+        on_cluster={},
+        is_gated=limiter.is_gated,
+        runs_alone=limiter.runs_alone,
+        interruption_of=registry.interruption_of,
     )
 
-
-def _situation(parts: Parts, bookmarks: Bookmarks) -> Situation:
-    now = parts.clock.now()
-    limits = parts.slots.limits()
-
     def obstacles(task: StoredTask) -> list[ExplanationReason]:
-        found = limits.obstacles(parts.ready.keyed.known(task))
-        return [_reason(obstacle, now, parts) for obstacle in found]
+        if task.limit_key is None and task.type in limiter.keyed_types and not task.takes_outputs:
+            task = changed(task, limit_key=limit_key_of(task, registry.types[task.type]))
+        return [_reason(obstacle, now, parts) for obstacle in limits.obstacles(task)]
 
     def failure_if_parked(task: StoredTask) -> TaskFailure | None:
-        reason = parts.registry.reason_to_park(task)
+        reason = registry.reason_to_park(task)
         return None if reason is None else parked_failure(task, reason, at=now)
 
+    is_failing = faults.consecutive and not faults.is_for_task
     return Situation(
         now=now,
         run_state=parts.status.state,
-        slots=parts.slots.count,
-        free_slots=parts.slots.count - parts.failed.slots_used,
-        running=parts.slots.attempts.keys(),
-        overdue={one.task.id for one in parts.slots.running if one.is_overdue},
-        storage=_common_failure(parts),
-        has_handler=parts.registry.has_handler,
+        slots=parts.options.first_slots,
+        free_slots=parts.options.first_slots,
+        running=(),
+        storage=_storage_reason(faults.consecutive, faults.fault) if is_failing else None,
+        has_handler=registry.has_handler,
         parked_failure=failure_if_parked,
         obstacles=obstacles,
-        ahead_of=partial(parts.ready.precedence.ahead_of, running=[one.task for one in parts.slots.running]),
-        has_keyed_rate=parts.limiter.has_keyed_rate,
-        outage=parts.outages.reason_for,
-        refused_writes=_refused_writes(parts),
+        ahead_of=partial(precedence.ahead_of, running=()),
+        has_keyed_rate=limiter.has_keyed_rate,
         bookmarks=bookmarks,
     )
 
 
+def _with_consumer(idle: Situation, parts: Parts) -> Situation:
+    """Return a situation with what the consumer's half knows: its slots, its attempts and its unwritten work."""
+    slots, limits = parts.slots, parts.slots.limits()
+
+    def obstacles(task: StoredTask) -> list[ExplanationReason]:
+        found = limits.obstacles(parts.ready.keyed.known(task))
+        return [_reason(obstacle, idle.now, parts) for obstacle in found]
+
+    return attrs.evolve(
+        idle,
+        slots=slots.count,
+        free_slots=slots.count - parts.failed.slots_used,
+        running=slots.attempts.keys(),
+        overdue={one.task.id for one in slots.running if one.is_overdue},
+        storage=idle.storage or _common_failure(parts),
+        obstacles=obstacles,
+        ahead_of=partial(parts.ready.precedence.ahead_of, running=[one.task for one in slots.running]),
+        outage=parts.outages.reason_for,
+        refused_writes=_refused_writes(parts),
+    )
+
+
 def _common_failure(parts: Parts) -> ExplanationReason | None:
-    """Return the failure of the storage that holds up every task; None if a failure holds up only its own task."""
-    faults, refused = parts.faults, parts.failed.by_task.values()
-    if faults.consecutive and not faults.is_for_task:
-        return _storage_reason(faults.consecutive, faults.fault)
+    """Return the refused write that holds up every task; None if each holds up only its own task."""
+    refused = parts.failed.by_task.values()
     has_all_slots = len(refused) >= parts.slots.count
     for single in refused:
         if has_all_slots or single.failures < MAX_WRITE_FAILURES:
@@ -130,7 +163,7 @@ def _storage_reason(failures: int, fault: str, *, is_for_task: bool = False) -> 
     )
 
 
-def _reason(obstacle: Obstacle, now: datetime, parts: Parts) -> ExplanationReason:
+def _reason(obstacle: Obstacle, now: datetime, parts: ClientParts | Parts) -> ExplanationReason:
     monotonic = microseconds(parts.clock)
     gate = obstacle.name if obstacle.kind == "gate" else None
     until = (

@@ -3,21 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Collection, Coroutine, Iterator, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from datetime import timedelta
-from functools import partial
 from typing import Any, TypeVar
 
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._core.transaction import READ_BATCH
-from durable_queue._engine.attempts.backend import calling_backend
+from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.events.notifier import Waiter
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.worker import Worker
-from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.handlers.backend import calling_backend
 from durable_queue._engine.methods.hints import deletion_hint, hold_hint
-from durable_queue._engine.methods.standstill import watching
 from durable_queue._engine.simulation import check_made_in_block, open_simulations
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue._util.pause import Pause
@@ -30,10 +26,10 @@ from durable_queue.errors import (
     TaskFailedError,
     TaskNotFoundError,
 )
-from durable_queue.health import DrainResult, RunState
+from durable_queue.health import RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
-from durable_queue.storage import TaskFilter, pages
-from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
+from durable_queue.storage import TaskFilter
+from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 T = TypeVar("T")
 
@@ -46,12 +42,18 @@ _NOT_CONSUMING = (RunState.IDLE, RunState.STANDBY)
 
 
 class Waits:
-    """The callers of `wait`, `wait_all`, `as_completed`, `result` and `drain`."""
+    """The callers of `wait`, `wait_all`, `as_completed` and `result`.
 
-    def __init__(self, parts: Parts, writer: Writer, worker: Worker) -> None:
+    Args:
+        parts: those of the queue.
+        watching: returns a block that warns if a fake clock stands still while some tasks are waited for.
+    """
+
+    def __init__(
+        self, parts: ClientParts, watching: Callable[[Collection[str]], AbstractContextManager[None]]
+    ) -> None:
         self._parts = parts
-        self._writer = writer
-        self._worker = worker
+        self._watching = watching
         self._storage, self._clock = parts.storage, parts.clock
         self._status, self._notifier = parts.status, parts.notifier
         self._poller: asyncio.Task[None] | None = None
@@ -65,118 +67,6 @@ class Waits:
                 wait.close()
                 raise
         return wait if self._parts.pacer is None else self._parts.pacer.drive(wait, ids)
-
-    async def drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
-        """Return what remains once nothing runs and nothing becomes ready within the horizon."""
-        status, writer, worker, began = self._status, self._writer, self._worker, self._clock.monotonic()
-        if status.state is not RunState.RUNNING:
-            raise QueueStateError(f"the queue is {status.state.value}; only a started one can be drained")
-        more_seen_at: int | None = None
-
-        def is_over() -> bool:
-            if status.state is not RunState.RUNNING:
-                return True
-            if not (writer.is_idle and worker.is_idle) or more_seen_at == writer.transactions:
-                return False
-            # A postponed task is never waited for, and only the records tell it from others.
-            due = None if self._parts.timers.has_postponed else self._parts.timers.next_due
-            waits = (
-                self._parts.limiter.seconds_left(),
-                None if due is None else (due - self._clock.now()).total_seconds(),
-            )
-            left = horizon.total_seconds() - (self._clock.monotonic() - began)
-            return all(wait is None or wait > left for wait in waits)
-
-        async def has_more() -> bool:
-            nonlocal more_seen_at
-            left = self.left_of(horizon, began) if self._parts.timers.has_postponed else None
-            more_seen_at = (
-                writer.transactions if await self._has_scheduled(retries=retries, horizon=left) else None
-            )
-            return more_seen_at is not None or not worker.is_idle
-
-        limiter = self._parts.limiter
-        left: DrainResult | None = None
-        probed: Collection[str] = ()
-        while True:
-            writer.wake()
-            with watching(self._parts, None if horizon or retries else ()):
-                if not await self._notifier.holds_within(is_over, self.left_of(timeout, began)):
-                    if left is not None and all(map(limiter.is_gated, probed)):
-                        # The queue was drained before, and a probe that has opened no gate is no reason for an error.
-                        return left
-                    raise TimeoutError(f"the queue was not drained within {timeout}")
-            if status.state is not RunState.RUNNING:
-                raise QueueStateError(f"the queue became {status.state.value} while it was being drained")
-            unanswered = limiter.first_polls()
-            may_have_more = retries or (horizon and self._parts.timers.has_postponed)
-            if may_have_more and await writer.exclusive(has_more):
-                continue
-            left, probed = await self.remains(), unanswered
-            if not probed:
-                return left
-            # A probe may have answered during those reads.
-            has_answer = unanswered != limiter.first_polls()
-            if not (has_answer or await self._wait_for_first_probes(timeout, began)):
-                return left
-            if not all(map(limiter.is_gated, probed)):
-                # The gate may be closed again by the timeout, when its tasks have made these counts wrong.
-                left = None
-
-    async def _wait_for_first_probes(self, timeout: timedelta | None, began: float) -> bool:
-        """Wait for the first probes of the gates that ready tasks need; return whether `drain` has to look again.
-
-        If the timeout ends first, a gate counts as closed. So a program that is offline gets no TimeoutError.
-        """
-        notifier, timers = self._notifier, self._parts.timers
-        seen = notifier.writes, timers.generation
-
-        def has_news() -> bool:
-            return seen != (notifier.writes, timers.generation) or self._status.state is not RunState.RUNNING
-
-        async def wait_for(poll: asyncio.Future[None]) -> bool:
-            poll.add_done_callback(lambda _: notifier.check_conditions())
-            return await notifier.holds_within(
-                lambda: poll.done() or has_news(), self.left_of(timeout, began)
-            )
-
-        while not has_news() and (polls := self._parts.limiter.first_polls()):
-            read = partial(self._storage.get_ready, self._clock.now(), 1, types=list(polls))
-            ready = await self._writer.exclusive(read)
-            if not (ready and await wait_for(polls[ready[0].type])):
-                break
-        return has_news()
-
-    async def remains(self) -> DrainResult:
-        """Return how many tasks wait for what."""
-        survey = await self._writer.exclusive(lambda: self._storage.survey(self._clock.now()))
-        # A task that is ready and has not started waits for a gate or a rate.
-        scheduled = survey.ready + survey.scheduled
-        return DrainResult(
-            scheduled=scheduled, waiting=survey.waiting, handed_off=survey.handed_off, held=survey.held
-        )
-
-    async def _has_scheduled(self, *, retries: bool, horizon: timedelta | None) -> bool:
-        """Whether a task is scheduled to start within the horizon.
-
-        With `retries`, a retry counts however late it is due, unless a gate keeps it back. Held and postponed tasks
-        never count.
-        """
-        limits, now = self._parts.slots.limits(), self._clock.now()
-        for status in CLAIMABLE_STATUSES if horizon else [TaskStatus.RETRY_SCHEDULED]:
-            async for page in pages(self._storage, status):
-                for task in page:
-                    if task.held or task.is_postponed:
-                        continue
-                    if horizon and now < (task.next_attempt_at or now) <= now + horizon:
-                        return True
-                    if (
-                        retries
-                        and task.attempts
-                        and all(one.kind != "gate" for one in limits.obstacles(task))
-                    ):
-                        return True
-        return False
 
     def left_of(self, timeout: timedelta | None, began: float) -> timedelta | None:
         """Return what remains of a timeout that began at a monotonic time."""
@@ -304,7 +194,7 @@ class Waits:
     ) -> None:
         """Await news for a waiter in what is left of its timeout, or raise a TimeoutError that names a late task."""
         try:
-            with watching(self._parts, waiter.left):
+            with self._watching(waiter.left):
                 await within(self._clock, left, news, "")
         except TimeoutError:
             late = next((task_id for task_id in ids if task_id in waiter.left), ids[0])

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Mapping
 from functools import partial
 from types import FunctionType
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 import cattrs
 
@@ -28,7 +28,6 @@ from durable_queue.errors import (
     PayloadError,
     UnknownTaskTypeError,
 )
-from durable_queue.outcomes import Interrupted
 from durable_queue.serialization import make_converter, task_type_name
 from durable_queue.serialization._annotations import is_anything
 from durable_queue.serialization._codec import ClassCodec
@@ -36,6 +35,9 @@ from durable_queue.serialization._field_order import in_field_order
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue.outcomes import Interrupted
 
 
 class Registry:
@@ -243,6 +245,8 @@ class Registry:
 
     def interruption_of(self, task: StoredTask) -> Interrupted:
         """Return whether an interruption uses up an attempt of a task, and how many interruptions it may have."""
+        from durable_queue.outcomes import Interrupted  # noqa: PLC0415 - a client rarely asks
+
         found, reruns = self.types.get(task.type), self._rerun_interrupted
         if found is not None and found.rerun_interrupted is not None:
             reruns = found.rerun_interrupted

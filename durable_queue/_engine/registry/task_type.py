@@ -39,7 +39,6 @@ from durable_queue._util.facts import (
     after_change,
     facts_at,
     facts_from,
-    facts_text,
 )
 from durable_queue._util.json_text import JsonText
 from durable_queue._util.signatures import VAR_KEYWORD
@@ -50,13 +49,12 @@ from durable_queue.errors import (
     PayloadError,
     TaskCancelledError,
 )
-from durable_queue.outcomes import Completed
 from durable_queue.retry import RetryPolicy
 from durable_queue.serialization._annotations import is_anything, type_name
-from durable_queue.serialization._codec import ClassCodec, write_result
+from durable_queue.serialization._codec import ClassCodec
 from durable_queue.serialization._field_order import in_field_order
 from durable_queue.serialization._functions import FunctionCodec
-from durable_queue.serialization._untyped import annotation_for, comparable_json, first_non_json
+from durable_queue.serialization._untyped import comparable_json
 from durable_queue.serialization._values import ValueCodecs
 from durable_queue.tasks import StoredTask
 
@@ -235,20 +233,7 @@ class TaskType:
         """The return annotation of the function; `Any` for a class."""
         return self.codec.returns if isinstance(self.codec, FunctionCodec) else Any
 
-    def completed(self, value: object, duration: timedelta | None) -> Completed:
-        """Return the outcome of a handler that has returned a value; PayloadError if that cannot be stored."""
-        if not isinstance(self.codec, FunctionCodec):
-            if value is None:
-                return Completed(duration=duration)
-            text, facts = write_result(self.codecs.converter, value)
-        else:
-            text, facts = self._write_result(self.codec, value)
-            may_warn = is_anything(self.codec.returns) and notices.JSON not in self.notices.given
-            if may_warn and (found := first_non_json(value)):
-                self.notices.warn(notices.result_becomes_json(found, annotation_for(value)))
-        return Completed(result_text=text, result_facts=facts_text(facts), duration=duration)
-
-    def _write_result(self, codec: FunctionCodec, value: object) -> tuple[JsonText | None, Facts]:
+    def write_result(self, codec: FunctionCodec, value: object) -> tuple[JsonText | None, Facts]:
         try:
             return codec.write_result(value, self.note_lost_zone)
         except PayloadError as error:

@@ -18,7 +18,7 @@ import cloudpickle
 from distributed import Reschedule, get_worker
 
 from durable_queue._compat.modules import PRESENT_NAMES
-from durable_queue._engine.attempts.backend import timeout_error
+from durable_queue._engine.handlers.backend import timeout_error
 from durable_queue._runners.importing import importable
 from durable_queue._runners.remote import RemoteBackend, RemoteError, UnpicklableResult, dump_result
 from durable_queue.clock import SystemQueueClock

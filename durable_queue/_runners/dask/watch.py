@@ -28,10 +28,10 @@ from durable_queue import events
 from durable_queue._core.children import Ending
 from durable_queue._core.failures import check_decrypted
 from durable_queue._core.outputs import argument_results
-from durable_queue._engine.attempts.backend import timeout_error
 from durable_queue._engine.attempts.local import PatientReader
 from durable_queue._engine.attempts.references import ClusterReference
 from durable_queue._engine.attempts.runner import RaisedElsewhere, Runner, RunnerHost
+from durable_queue._engine.handlers.backend import timeout_error
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._runners.dask.call import (
     ClusterCall,

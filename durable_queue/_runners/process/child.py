@@ -17,7 +17,7 @@ from contextlib import suppress
 from multiprocessing import spawn
 from typing import Any
 
-from durable_queue._engine.attempts.runner import RemoteProcess
+from durable_queue._engine.handlers.elsewhere import RemoteProcess
 from durable_queue._runners.process import group
 from durable_queue._runners.process.group import Channel, task_lock
 from durable_queue._runners.process.log import ChildLog

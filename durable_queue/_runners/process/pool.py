@@ -26,8 +26,8 @@ from typing import Any
 import attrs
 
 from durable_queue._engine.attempts.local import LocalBackend
-from durable_queue._engine.attempts.middleware import name_of
 from durable_queue._engine.attempts.runner import Runner, RunnerHost
+from durable_queue._engine.handlers.middleware import name_of
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._runners.importing import Initializer, import_problem, importable
 from durable_queue._runners.process.child import CANCEL, MAIN_NAMES

@@ -95,7 +95,7 @@ def test_the_command_does_not_show_the_stored_number(stored):
 @pytest.mark.parametrize("delay", [0, 60])
 def test_run_gives_up_under_a_fake_clock(monkeypatch, delay):
     """S5.2."""
-    monkeypatch.setattr("durable_queue._engine.loop.task_log.MANY_FAILURES", 20)
+    monkeypatch.setattr("durable_queue._engine.client.task_log.MANY_FAILURES", 20)
     call = send.bind(STORED).options(retry_policy=RetryPolicy.fixed(max_attempts=math.inf, delay=delay))
     with pytest.raises(QueueStateError, match=r"'send' has failed 5,000 times .* OSError"):
         run(call, MemoryQueueStorage(), clock=FakeQueueClock())
@@ -105,7 +105,7 @@ def test_run_gives_up_under_a_fake_clock(monkeypatch, delay):
 @pytest.mark.parametrize(("most", "is_fake"), [(math.inf, False), (100, True)])
 def test_run_goes_on_with_a_real_clock_or_a_finite_count(monkeypatch, most, is_fake):
     """S5.2."""
-    monkeypatch.setattr("durable_queue._engine.loop.task_log.MANY_FAILURES", 5)
+    monkeypatch.setattr("durable_queue._engine.client.task_log.MANY_FAILURES", 5)
     call = send.bind(10).options(retry_policy=RetryPolicy.fixed(max_attempts=most, delay=0))
 
     assert run(call, MemoryQueueStorage(), clock=FakeQueueClock() if is_fake else None) == 11

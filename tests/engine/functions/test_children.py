@@ -263,7 +263,7 @@ async def test_cancel_reaches_the_descendants_that_belong_to_the_parent_alone(ma
 
     root = await queue.enqueue(returning(tree))
     await queue.start()
-    await eventually(lambda: "inner" in calls and len(engine_of(queue).slots.attempts) == 1)
+    await eventually(lambda: "inner" in calls and len(engine_of(queue).consumer.slots.attempts) == 1)
     assert await queue.cancel(root) is not has_failed
     await queue.drain()
 
@@ -462,7 +462,7 @@ async def test_a_child_whose_key_another_program_takes_meanwhile_is_that_task(pr
     await other.enqueue(fetch.bind("theirs"), key="k")
     with collect_events(queue, QueueStorageFailure) as failures:
         gates[0].release()
-        await eventually(lambda: not engine_of(queue).slots.attempts)
+        await eventually(lambda: not engine_of(queue).consumer.slots.attempts)
     programs.clock.advance(SECOND / 2)
 
     assert (await queue.result(task_id), failures) == ({"url": "theirs", "words": 6}, [])

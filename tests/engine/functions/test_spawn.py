@@ -53,7 +53,7 @@ async def test_retention_deletes_keyed_tasks_however_their_group_ends(make_queue
         await queue.enqueue(fetch.bind("a"), key="a", group="site")
         last = await queue.enqueue(fetch.bind("b"), group="site", delay=100 * HOUR)
         await advance(queue, clock, HOUR)
-        await eventually(lambda: engine_of(queue).lifecycle.retention._sweep.start)
+        await eventually(lambda: engine_of(queue).consumer.lifecycle.retention._sweep.start)
         await queue.cancel(last)
 
         await advance(queue, clock, 2 * HOUR)

@@ -116,11 +116,11 @@ def test_a_file_that_is_no_database_is_refused_at_the_with_statement(file):
         BlockingQueue(file, start=False).__enter__()
 
 
-PATIENCE = "durable_queue._engine.lifecycle.reminder.PATIENCE"
+PATIENCE = "durable_queue._engine.client.reminder.PATIENCE"
 
 
 async def end_of_reminder(queue):
-    if waiting := engine_of(queue).lifecycle.reminder._waiting:
+    if waiting := engine_of(queue).consumer.lifecycle.reminder._waiting:
         await waiting
 
 

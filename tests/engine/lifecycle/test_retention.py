@@ -35,10 +35,10 @@ async def test_a_queue_that_is_never_idle_purges_too(make_queue, clock):
     await queue.enqueue(Work())
     await run_all(queue)
     busy = await queue.enqueue(Other())
-    await eventually(lambda: engine_of(queue).slots.attempts)
+    await eventually(lambda: engine_of(queue).consumer.slots.attempts)
 
     clock.advance(2 * DAY)
-    await engine_of(queue).lifecycle.retention._purging
+    await engine_of(queue).consumer.lifecycle.retention._purging
 
     assert await everything(queue) == {busy: TaskStatus.RUNNING}
     await queue.stop(grace=0)
@@ -120,7 +120,7 @@ async def sweep(queue, clock, span=2 * DAY):
     """Let time pass on an idle queue, and wait for the purge that follows."""
     await queue.drain()
     clock.advance(span)
-    await engine_of(queue).lifecycle.retention._purging
+    await engine_of(queue).consumer.lifecycle.retention._purging
 
 
 async def add_up(task, context):
@@ -158,7 +158,7 @@ async def test_kept_tasks_are_not_read_again_until_they_are_freed(make_queue, fl
     await queue.drain()
     await queue.pause()
     clock.advance(2 * DAY)
-    await engine_of(queue).lifecycle.retention._purging
+    await engine_of(queue).consumer.lifecycle.retention._purging
     await queue.resume()
     await sweep(queue, clock)
     assert list(await everything(queue)) == [*parts, join]

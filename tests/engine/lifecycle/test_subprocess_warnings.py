@@ -87,7 +87,7 @@ def test_ctrl_c_does_not_repeat_a_task_whose_program_has_an_accepted_status():
     @task
     def compare() -> Path:
         calls.append(1)
-        engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=True)
+        engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=True)
         with TaskContext.current().popen(["false"], check=False):
             return Path("differences")
 
@@ -115,7 +115,7 @@ def test_a_path_that_is_returned_just_after_sigterm_gets_a_warning(caplog, monke
     @task
     def convert() -> Path | None:
         if case != "no signal":
-            engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=False)
+            engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=False)
         with (TaskContext.current().popen if case == "popen" else subprocess.Popen)(["true"]):
             pass
         return None if case == "no path" else Path("film")
@@ -136,7 +136,7 @@ def test_a_subprocess_that_succeeds_after_sigterm_gets_no_warning(caplog, monkey
     @task
     def convert() -> Path:
         with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-            engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=False)
+            engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=False)
             if not is_spared:
                 child.terminate()
                 child.wait()
@@ -156,7 +156,7 @@ def test_a_program_from_popen_does_not_hide_another_subprocess():
     @task
     def convert() -> Path:
         if not calls:
-            engine_of(queue.asynchronous).interruptions.notice_signal(is_ctrl_c=True)
+            engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=True)
             subprocess.run(["false"], check=False)
         calls.append(1)
         with TaskContext.current().popen(["true"]):

@@ -7,7 +7,7 @@ import attrs
 import pytest
 
 from durable_queue import MemoryQueueStorage, RateLimit, ReasonKind, Save, TaskStatus, Update, task
-from durable_queue._engine.limits import keyed
+from durable_queue._engine.loop import keyed
 from durable_queue.queue import engine_of
 from durable_queue.storage import ForwardingStorage
 from durable_queue.storage._ordering import is_eligible, ready_key
@@ -302,7 +302,7 @@ async def test_a_hand_off_of_a_runner_counts_for_its_key(make, either):
     assert held.started == [100]
 
     engine_of(queue).limiter.close_hand_off(attrs.evolve(record, hand_off_reference="stored meanwhile"))
-    engine_of(queue).timers.wake_to_claim_threadsafe()
+    engine_of(queue).consumer.timers.wake_to_claim_threadsafe()
     await settle()
     assert held.started == [100, 1]
 
@@ -448,7 +448,7 @@ async def test_a_key_without_tasks_takes_no_memory(make):
     await queue.enqueue_all([Work(0), *map(Work, range(50))])
     await queue.start()
     await settle()
-    assert len(engine_of(queue).ready.keyed.lanes["work"]._heads) == 1
+    assert len(engine_of(queue).consumer.ready.keyed.lanes["work"]._heads) == 1
 
 
 @atomic_only

@@ -3,7 +3,7 @@
 import pytest
 
 from durable_queue import AdaptiveConcurrency, ConcurrencyReason, SystemLoad
-from durable_queue._engine.limits.tuner import Observed, Pace, adapt, has_enough_data
+from durable_queue._engine.loop.tuner import Observed, Pace, adapt, has_enough_data
 
 BOUNDS = AdaptiveConcurrency(2, 40)
 

@@ -119,7 +119,7 @@ async def test_what_does_not_fit_is_read_again(set_scene):
     scene = await set_scene(0)
     for n in range(5 * BATCH):
         await scene.queue.enqueue(Work(n), priority=n % 3)
-    assert len(engine_of(scene.queue).ready.cache._order) <= 2 * BATCH
+    assert len(engine_of(scene.queue).consumer.ready.cache._order) <= 2 * BATCH
     assert await scene.go_on() == [n for rest in (2, 1, 0) for n in range(5 * BATCH) if n % 3 == rest]
 
 
@@ -256,7 +256,7 @@ async def test_a_read_that_crosses_a_write_is_not_kept(make_queue, flaky):
 async def test_a_queue_that_has_stopped_keeps_nothing(set_scene, end):
     """S7.5, S3.7: the records that were read ahead are let go when the queue no longer works."""
     scene = await set_scene()
-    ahead = engine_of(scene.queue).ready.cache
+    ahead = engine_of(scene.queue).consumer.ready.cache
     assert len(ahead._by_id) == 3
     if end == "crash":
         await crash(scene.queue)

@@ -195,7 +195,7 @@ async def test_a_queue_that_is_never_idle_keeps_nothing_of_what_has_ended(make_q
     clock.advance(SECOND)
     await queue.wait(delayed)
     await settle()
-    ahead = engine_of(queue).ready.cache
+    ahead = engine_of(queue).consumer.ready.cache
     assert ahead.childless == {running}
     assert (ahead._order, ahead._by_id) == ([], {})
     handler.released.set()

@@ -20,12 +20,12 @@ async def test_a_handler_that_ends_at_once_joins_the_outcomes_that_wait(make_que
     queue = make_queue(storage=flaky, work=succeed, other=handler, max_concurrent_tasks=2)
     held = await queue.enqueue(Other())
     await queue.start()
-    await eventually(lambda: engine_of(queue).slots.running)
+    await eventually(lambda: engine_of(queue).consumer.slots.running)
     claiming = flaky.gate("apply", nth=2)
     await queue.enqueue_all([Work()] * 21)
     await claiming.reached()
-    engine_of(queue).slots.attempts[held].request_cancellation(force=True)
-    await eventually(lambda: engine_of(queue).slots.ended)
+    engine_of(queue).consumer.slots.attempts[held].request_cancellation(force=True)
+    await eventually(lambda: engine_of(queue).consumer.slots.ended)
     writes = flaky.calls["apply"]
 
     claiming.release()

@@ -63,7 +63,7 @@ async def test_calls_raise_while_it_is_unknown_what_a_failed_write_has_stored(
     make_queue, clock, flaky, handler, monkeypatch, is_stored
 ):
     """S10.3: those that waited already and later ones; they store nothing, and the outcome is kept."""
-    monkeypatch.setattr("durable_queue._engine.loop.blockage.PATIENCE", 0.01)
+    monkeypatch.setattr("durable_queue._engine.client.blockage.PATIENCE", 0.01)
     queue = make_queue(storage=flaky)
     first = await started(queue, handler)
     gate = flaky.gate("apply")

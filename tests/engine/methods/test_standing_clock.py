@@ -7,7 +7,7 @@ import pytest
 from freezegun import freeze_time
 
 from durable_queue import DurableQueue, FakeQueueClock, RateLimit
-from durable_queue._engine.methods import standstill
+from durable_queue._engine.lifecycle import standstill
 from durable_queue.testing import FAKE_START, advance, simulate
 from tests.engine.common import HOUR, SECOND, memory_only, pass_turns, run_all, tries
 from tests.engine.handlers import fail, succeed

@@ -161,7 +161,7 @@ class _Endless(deque):
         ("script._carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
         ("script._keys.deque", _Endless, 4, laws.SHARED_KEY),
         (
-            "_engine.attempts.context.effect_key",
+            "_engine.handlers.context.effect_key",
             lambda task: f"{task.sequence} {task.payload_text}",
             1,
             laws.OLD_KEY,

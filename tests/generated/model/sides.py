@@ -276,7 +276,7 @@ class Side:
         async def veto(task_ids: object) -> bool:
             return True
 
-        engine_of(self.queue).worker.claimer.set_veto(veto)
+        engine_of(self.queue).consumer.worker.claimer.set_veto(veto)
         self.oracle.is_paused = self._is_outdated = True
 
     async def start_again(self) -> None:
@@ -288,7 +288,7 @@ class Side:
         """S7.5: stop with no grace, and leave no standby to take over."""
         await self.close_standby()
         await self.queue.stop(grace=timedelta(0))
-        engine_of(self.queue).worker.claimer.set_veto(None)
+        engine_of(self.queue).consumer.worker.claimer.set_veto(None)
         self._is_outdated = False
         self.oracle.put_back()
         self.oracle.is_paused = True
@@ -540,7 +540,7 @@ class Side:
     async def _until_idle(self) -> None:
         while True:
             await settle()
-            purging = engine_of(self.queue).lifecycle.retention._purging
+            purging = engine_of(self.queue).consumer.lifecycle.retention._purging
             if engine_of(self.queue).writer.is_idle and (purging is None or purging.done()):
                 break
             # Comes behind the step that is under way.

@@ -6,7 +6,7 @@ from pathlib import Path
 from subprocess import CalledProcessError
 
 from durable_queue import TaskContext, task
-from durable_queue._engine.attempts.context import backend_of
+from durable_queue._engine.handlers.context import backend_of
 
 
 @task

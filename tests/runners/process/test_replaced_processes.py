@@ -86,7 +86,7 @@ async def waiting_attempt(queue):
     task_id = await queue.enqueue(Call("pid"))
     await settle()
     assert_task(await queue.get_task(task_id), "running")
-    [pool] = engine_of(queue).runners.all
+    [pool] = engine_of(queue).consumer.runners.all
     assert len(pool.children) == 1
     return task_id
 

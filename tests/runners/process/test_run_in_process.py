@@ -179,7 +179,7 @@ async def test_a_process_that_is_busy_in_c_is_killed_with_its_children(queue, st
 async def test_the_start_of_a_process_does_not_count_for_the_timeout(queue, clock):
     """S21.2."""
     task_id = await queue.enqueue(Call("pid"))
-    while not next(iter(engine_of(queue).runners.all)).children:  # noqa: ASYNC110 - the very turn matters
+    while not next(iter(engine_of(queue).consumer.runners.all)).children:  # noqa: ASYNC110 - the very turn matters
         await asyncio.sleep(0)
     clock.advance(MINUTE)
 

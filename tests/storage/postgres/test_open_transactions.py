@@ -16,7 +16,7 @@ from durable_queue import (
     TaskStateError,
     TaskStatus,
 )
-from durable_queue._engine.loop import writer
+from durable_queue._engine.client import writer
 from durable_queue.encryption import Keys, new_key
 from durable_queue.errors import EncryptionError, RecordLockedError
 from durable_queue.postgres import PostgresEffects, PostgresEnqueuer, _client

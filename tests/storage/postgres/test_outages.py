@@ -265,7 +265,7 @@ async def test_a_write_whose_answer_is_lost_counts_once(relay, program):
     """S10.3: and the arrivals in that answer come again."""
     queue, producer = await program(held := Held(), via=relay), await program()
     task_id = await running(queue, held)
-    engine_of(queue).timers.mark_poll_due = lambda: None
+    engine_of(queue).consumer.timers.mark_poll_due = lambda: None
     dependent = await producer.enqueue(Work(), depends_on=[task_id])
 
     relay.lose_answers()

@@ -8,8 +8,8 @@ from functools import partial
 
 from durable_queue._core.retention import Sweep
 from durable_queue._core.transaction import checkpoint
+from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Writer
 from durable_queue._util.checks import instant_before
 from durable_queue.clock import TimerHandle
 

@@ -15,16 +15,16 @@ from durable_queue._core.transaction import CHECKPOINT_EVERY, READ_BATCH, Transa
 from durable_queue._core.transitions import changed
 from durable_queue._core.waiting_lines import Waiter, WaitingLines
 from durable_queue._engine.limits.limiter import ClaimLimits
+from durable_queue._engine.limits.rates import limit_key_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import BROKEN_KEY, NO_LIMIT, TaskType
-from durable_queue._util.templates import Results
 from durable_queue.clock import EPOCH
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.storage._ordering import ReadyKey, is_eligible, ready_key
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
-    from durable_queue._engine.limits.lanes import Lanes
+    from durable_queue._engine.loop.lanes import Lanes
 
 
 class KeyedReady:
@@ -92,7 +92,7 @@ class KeyedReady:
             return task
         if task.takes_outputs:
             return changed(task, limit_key=self.walked.get(task.type, {}).get(ready_key(task)))
-        return changed(task, limit_key=_key_of(task, self.registry.types[task.type]))
+        return changed(task, limit_key=limit_key_of(task, self.registry.types[task.type]))
 
     def lacks_key(self, task: StoredTask) -> bool:
         """Whether a record needs a key that it does not have."""
@@ -115,7 +115,7 @@ class KeyedReady:
             return None
         lanes = self.lanes.get(name)
         if lanes is None or (lanes.is_empty and not self.has_only_waiters(name)):
-            from durable_queue._engine.limits.lanes import Lanes  # noqa: PLC0415 - most programs have no limit keys
+            from durable_queue._engine.loop.lanes import Lanes  # noqa: PLC0415 - most programs have no limit keys
 
             lanes = self.lanes[name] = Lanes(name, self.lines.waiters)
         if await lanes.refresh(tx):
@@ -326,14 +326,4 @@ async def _find_key(tx: Transaction, task: StoredTask, task_type: TaskType) -> s
         results = await argument_results(tx, task) if task.takes_outputs else None
     except (DecryptionError, MemoryError, PayloadError, TaskNotFoundError):
         return BROKEN_KEY
-    return _key_of(task, task_type, results)
-
-
-def _key_of(task: StoredTask, task_type: TaskType, results: Results | None = None) -> str:
-    """Return the key of a record, given the results that it takes as arguments."""
-    try:
-        return task_type.limit_key(task_type.decode(task, results, with_defaults=True))
-    except (KeyboardInterrupt, SystemExit):
-        raise
-    except BaseException:  # noqa: BLE001 - the attempt will fail with it
-        return BROKEN_KEY
+    return limit_key_of(task, task_type, results)

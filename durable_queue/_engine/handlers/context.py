@@ -14,8 +14,8 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack
 
 from durable_queue._core.failures import check_decrypted
-from durable_queue._engine.attempts.backend import Backend, Spawned, current_backend
-from durable_queue._engine.attempts.progress import check_fraction, check_message
+from durable_queue._engine.handlers.backend import Backend, Spawned, current_backend
+from durable_queue._engine.handlers.reports import check_fraction, check_message
 from durable_queue._engine.registry.arguments import Arguments, call_with
 from durable_queue._options.enqueue import EnqueueOptions, known_options
 from durable_queue._util.checks import check_delay, check_name, check_optional_delay

@@ -9,8 +9,8 @@ from functools import partial
 from types import TracebackType
 from typing import Any, TypeAlias
 
-from durable_queue._engine.attempts.backend import Backend
-from durable_queue._engine.attempts.context import TaskContext, context_of
+from durable_queue._engine.handlers.backend import Backend
+from durable_queue._engine.handlers.context import TaskContext, context_of
 from durable_queue._util.checks import is_coroutine_function, is_generator_function
 
 Middleware: TypeAlias = Callable[

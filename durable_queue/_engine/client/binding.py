@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from durable_queue._engine.attempts.runner import RemoteProcess
-from durable_queue._engine.loop.writer import Writer
+from durable_queue._engine.client.writer import Writer
+from durable_queue._engine.handlers.elsewhere import RemoteProcess
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue.errors import QueueStateError

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import cattrs
 
-from durable_queue._engine.attempts.running_step import RunningStep, StartedProgram, running_step
-from durable_queue._engine.caching.drift import Ran
+from durable_queue._engine.handlers.running_step import RunningStep, StartedProgram, running_step
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.threads import Returned
 from durable_queue._util import program_locks, running
@@ -73,10 +72,6 @@ class HandlerReturn(NamedTuple):
     has_read_metadata: bool = False
     code: Mapping[str, str] | None = None
     plain_calls: Collection[str] = ()
-
-    def for_cache(self) -> Ran:
-        """Return what the cache has to know of it."""
-        return Ran(self.value, self.has_read_dependencies, self.has_read_metadata, self.code)
 
 
 class Backend(ABC):

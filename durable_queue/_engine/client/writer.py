@@ -35,10 +35,9 @@ from typing import Any, TypeVar
 
 from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
-from durable_queue._engine.loop.batch import Batch
-from durable_queue._engine.loop.blockage import Blockage
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.worker import Worker
+from durable_queue._engine.client.blockage import Blockage
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.work import AnyBatch, Work
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.changes import WriteConflictError
@@ -86,6 +85,10 @@ class _Call:
 class Writer:
     """Runs the transactions of one queue.
 
+    Args:
+        parts: those of the queue.
+        on_borrowed: called when the consumer lock has been borrowed, before anything is decided under it.
+
     Attributes:
         context: the context variables that transactions, and so handlers, start with.
         batch: the worker's part of the transaction under way, or None.
@@ -93,11 +96,12 @@ class Writer:
         before_write: may add to each transaction that has changes, after all else is decided; usually None.
     """
 
-    def __init__(self, parts: Parts, worker: Worker) -> None:
+    def __init__(self, parts: ClientParts, on_borrowed: Callable[[], object]) -> None:
         self._parts = parts
-        self._worker = worker
+        self._on_borrowed = on_borrowed
+        self._worker: Work[Any] = Work(parts)
         self.context = contextvars.copy_context()
-        self.batch: Batch | None = None
+        self.batch: AnyBatch | None = None
         self.transactions = 0
         self.before_write: Callable[[Transaction], Awaitable[None]] | None = None
         self._sequences = Sequences()
@@ -177,6 +181,10 @@ class Writer:
             # Not `create_task`: an eager task factory could finish it before it is assigned.
             self._task = asyncio.Task(self._run(), name="durable_queue writer", context=self.context.copy())
 
+    def add_worker(self, worker: Work[Any]) -> None:
+        """Have the consumer's half take part in the transactions from now on."""
+        self._worker = worker
+
     def adopt_context(self) -> None:
         """Have transactions and handlers start with the caller's context variables from now on."""
         self.context = contextvars.copy_context()
@@ -208,7 +216,7 @@ class Writer:
             if self._task is asyncio.current_task():
                 # Something else than `cancel_batch` has cancelled this task, so the program may be exiting.
                 self._give_batch_back(self.batch)
-                self._parts.slots.suspend_claims()
+                self._worker.suspend()
             raise
         finally:
             if self._task is asyncio.current_task():
@@ -216,24 +224,24 @@ class Writer:
             self._parts.notifier.check_conditions()
 
     async def _work_until_idle(self) -> None:
-        worker = self._worker
         has_yielded, is_refreshed = True, False
         while True:
             if self._exclusive:
                 # One at a time, so that constant readers do not starve the transactions.
                 await self._run_exclusive(*self._exclusive.popleft())
                 is_refreshed = False
+            worker = self._worker
             batch = self.batch = worker.take_batch()
             if batch is not None or self._calls:
                 await self._transact()
-                if batch is not None and batch.claimed and self._parts.slots.ended and not self._calls:
-                    await self._parts.slots.let_begin(batch.claimed)
+                if batch is not None and batch.claimed and not self._calls and worker.has_outcomes:
+                    await worker.let_begin(batch)
                 has_yielded = is_refreshed = False
                 if worker.is_refresh_overdue:
                     await worker.refresh()
             elif self._exclusive:
                 continue
-            elif not has_yielded and not self._parts.timers.has_changed:
+            elif not has_yielded and not worker.has_stale_timers:
                 # The handlers and callers of the last transaction run in this turn, and often bring the next one.
                 has_yielded = True
                 await checkpoint()
@@ -272,7 +280,7 @@ class Writer:
         try:
             if borrows:
                 await self._borrow_lock(calls)
-            if self._parts.batching.takes_calls(self.batch):
+            if self._parts.batching.takes_calls(has_single=self.batch is not None and self.batch.is_single):
                 await self._write(self.batch, calls)
             else:
                 await self._write(self.batch, [])
@@ -292,12 +300,13 @@ class Writer:
     async def _borrow_lock(self, calls: list[_Call]) -> None:
         try:
             await self._parts.lock.borrow()
+            self._on_borrowed()
         except Exception as error:  # noqa: BLE001 - handed to the callers
             for call in calls:
                 if call.needs_consumer:
                     self._fail(call.future, error)
 
-    async def _write(self, batch: Batch | None, calls: list[_Call]) -> None:
+    async def _write(self, batch: AnyBatch | None, calls: list[_Call]) -> None:
         """Write a transaction, and decide it again as long as other queues change what it has read."""
         conflicting: set[str] = set()
         repeats = 0
@@ -308,7 +317,7 @@ class Writer:
                 for call in calls:
                     self._fail(call.future, conflict)
                 if not calls:
-                    self._parts.failed.back_off(conflict)
+                    self._worker.failed.back_off(conflict)
                 return
             batch = self._worker.take_batch()
             if calls:
@@ -317,7 +326,7 @@ class Writer:
                 batch = None
 
     async def _try_write(
-        self, batch: Batch | None, calls: list[_Call], conflicting: Collection[str]
+        self, batch: AnyBatch | None, calls: list[_Call], conflicting: Collection[str]
     ) -> WriteConflictError | None:
         """Decide, store and publish a transaction.
 
@@ -327,7 +336,8 @@ class Writer:
         """
         tx = Transaction(self._parts.storage, self._parts.clock.now(), conflicting, self._sequences)
         if batch is not None:
-            tx = await self._decide_batch(tx, batch)
+            self.batch = batch
+            tx = await self._worker.decide(batch, tx)
             if not tx.records:
                 batch = self.batch = None
         decided = await self._decide_calls(tx, calls) if calls else []
@@ -351,19 +361,6 @@ class Writer:
         self._finish(tx, batch, decided)
         return None
 
-    async def _decide_batch(self, tx: Transaction, batch: Batch) -> Transaction:
-        """Return the transaction with the worker's batch. If that has no changes, the batch is dealt with."""
-        self.batch = batch
-        try:
-            await self._worker.decide(batch, tx)
-        except Exception as error:  # noqa: BLE001 - the worker outlives any error of an adapter
-            self._parts.failed.report(batch, error, is_write=False)
-            self._parts.failed.retry_later(batch)
-            return tx.only([])
-        if not tx.records:
-            self._worker.finish(batch, tx)
-        return tx
-
     async def _decide_calls(self, tx: Transaction, calls: list[_Call]) -> list[_Call]:
         """Add calls to a transaction, and return those that have not raised."""
         decided = []
@@ -375,7 +372,7 @@ class Writer:
             try:
                 call.answer = await call.decide(tx)
                 if tx.used_runs:
-                    await self._parts.housekeeping.plan_next_runs(tx)
+                    await self._worker.plan_next_runs(tx)
                 decided.append(call)
             except Exception as error:  # noqa: BLE001 - handed to the caller
                 self._fail(call.future, error)
@@ -385,7 +382,7 @@ class Writer:
 
     def _note_working(self, tx: Transaction) -> None:
         """End the fault of a request that was being retried. The worker ends its own faults in `finish`."""
-        if (tx.requests or tx.forgotten) and not self._parts.failed.waiting:
+        if (tx.requests or tx.forgotten) and not self._worker.has_refused_writes:
             self._parts.faults.clear(wrote=True, quiet=False)
 
     def _publish(self, tx: Transaction) -> None:
@@ -402,7 +399,7 @@ class Writer:
                 [task.id for task in tx.records.values() if task and task.status is TaskStatus.WAITING]
             )
 
-    def _finish(self, tx: Transaction, batch: Batch | None, calls: list[_Call]) -> None:
+    def _finish(self, tx: Transaction, batch: AnyBatch | None, calls: list[_Call]) -> None:
         """Begin the claimed tasks and answer the calls of a stored transaction."""
         if batch is not None:
             self._worker.finish(batch, tx)
@@ -415,19 +412,19 @@ class Writer:
 
     # A write that has raised
 
-    def _give_batch_back(self, batch: Batch | None) -> None:
+    def _give_batch_back(self, batch: AnyBatch | None) -> None:
         if batch is not None:
-            self._parts.failed.restore(batch)
+            self._worker.failed.restore(batch)
             self.batch = None
 
     async def _read_back(
-        self, tx: Transaction, batch: Batch | None, calls: list[_Call], error: Exception
+        self, tx: Transaction, batch: AnyBatch | None, calls: list[_Call], error: Exception
     ) -> bool:
         """Find out what a failed write has stored, and return whether that is all of it.
 
         On the way, calls that will get no further try are failed, and the stored part of a half write is published.
         """
-        self._parts.ready.note_failed_write()
+        self._worker.note_failed_write()
         self._fail_calls_if_locked(error)
         if batch is None:
             stored = await self._find_stored_calls(tx, calls, error)
@@ -446,13 +443,13 @@ class Writer:
         except Exception:  # noqa: BLE001 - the callers get the first error
             for call in calls:
                 self._fail(call.future, error)
-            self._parts.housekeeping.note_unseen_changes()
+            self._worker.note_unseen_changes()
             return set()
         if len(calls) == 1:
             self._refuse(calls[0], error)
         return stored
 
-    async def _find_stored_batch(self, tx: Transaction, batch: Batch, error: Exception) -> set[str]:
+    async def _find_stored_batch(self, tx: Transaction, batch: AnyBatch, error: Exception) -> set[str]:
         """Return the ids that a failed write of the worker has stored. The storage is asked until it answers."""
         blockage = self._blockage = Blockage(error, self._give_up)
         for call in (*self._taken, *self._calls):
@@ -465,25 +462,25 @@ class Writer:
             self._fail_calls_if_locked(again)
 
         try:
-            return await self._parts.failed.find_stored(tx, batch, error, on_error)
+            return await self._worker.failed.find_stored(tx, batch, error, on_error)
         finally:
             blockage.end()
             # After `cancel_batch`, the next task of the writer may have begun a blockage of its own.
             if self._blockage is blockage:
                 self._blockage = None
 
-    async def _retry_in_parts(self, batch: Batch | None, calls: list[_Call], error: Exception) -> None:
+    async def _retry_in_parts(self, batch: AnyBatch | None, calls: list[_Call], error: Exception) -> None:
         """Write each outcome, claim and call of a refused write alone, unless it was alone already."""
         if batch is not None:
-            self._parts.failed.split(batch, was_shared_with_calls=bool(calls), is_locked=is_locked(error))
+            self._worker.failed.split(batch, was_shared_with_calls=bool(calls), is_locked=is_locked(error))
             self.batch = None
         if len(calls) > 1 or (batch is not None and not batch.is_single):
             await self._write_one_by_one(calls)
 
     async def _write_one_by_one(self, calls: list[_Call]) -> None:
         """Write the singles of a batch that was just split, and then some calls, each in a transaction of its own."""
-        while self._parts.failed.singles:
-            await self._write(self._parts.failed.take_single(), [])
+        while (single := self._worker.take_single()) is not None:
+            await self._write(single, [])
         for call in calls:
             await self._write(None, [call])
 

@@ -7,7 +7,7 @@ import logging
 from contextlib import suppress
 
 from durable_queue._core.surveying import survey_from_outside
-from durable_queue._engine.loop.parts import Parts
+from durable_queue._engine.client.parts import ClientParts
 from durable_queue.errors import StorageError
 
 logger = logging.getLogger("durable_queue")
@@ -23,7 +23,7 @@ class StartReminder:
         awaits_enqueue: whether the next enqueue has to call `arm`.
     """
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: ClientParts) -> None:
         self.awaits_enqueue = False
         self._parts = parts
         self._waiting: asyncio.Task[None] | None = None

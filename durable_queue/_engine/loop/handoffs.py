@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import timedelta
+
+import attrs
 
 from durable_queue._core.children import Ending, NewTasks, conclude_with
 from durable_queue._core.concluding import conclude
@@ -12,10 +15,13 @@ from durable_queue._core.dependencies import settle
 from durable_queue._core.operations import find_reported
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
+from durable_queue._engine.attempts.errors import failed_outcome, remarks_on_options
 from durable_queue._engine.attempts.local import calling_task
-from durable_queue._engine.attempts.progress import Subject
-from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.loop.writer import Caller, Writer
+from durable_queue._engine.attempts.progress import ProgressBoard, Subject
+from durable_queue._engine.caching.cache import Cache
+from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Caller, Writer
+from durable_queue._engine.loop.slots import Slots
 from durable_queue._util.checks import check_name
 from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundError
 from durable_queue.outcomes import Outcome, Parked
@@ -29,9 +35,12 @@ _HAND_OFF_FIRST = (
 class HandOffs:
     """Turns a report into the outcome of the task that it is about."""
 
-    def __init__(self, parts: Parts, writer: Writer) -> None:
+    def __init__(
+        self, parts: ClientParts, writer: Writer, slots: Slots, board: ProgressBoard, cache: Cache
+    ) -> None:
         self._parts = parts
         self._writer = writer
+        self._slots, self._board, self._cache = slots, board, cache
 
     async def progress(
         self, task_id: str, fraction: float, message: str | None, reference: str | None
@@ -40,11 +49,11 @@ class HandOffs:
         check_name(task_id, "task_id")
         if reference is not None:
             check_name(reference, "reference")
-        board = self._parts.progress
+        board = self._board
         latest = board.make_report(fraction, message)
         loop = asyncio.get_running_loop()
         known = board.find_hand_off(task_id)
-        attempt = self._parts.slots.attempts.get(task_id)
+        attempt = self._slots.attempts.get(task_id)
         if known is not None and reference in (None, known[1]):
             # The storage is asked once for each hand-off, however many reports follow.
             board.report(known[0], latest, loop=loop, reference=known[1])
@@ -80,7 +89,7 @@ class HandOffs:
             return outcome_of(task)
 
         while True:
-            attempt = self._parts.slots.attempts.get(task_id)
+            attempt = self._slots.attempts.get(task_id)
             if attempt is not None and attempt.is_running and attempt.hand_off is None:
                 raise HandOffError(f"task {task_id!r} is running and not handed off; {_HAND_OFF_FIRST}")
             if attempt is not None and attempt.hands_off:
@@ -94,12 +103,32 @@ class HandOffs:
             except HandOffError:
                 if (
                     attempt is None
-                    or self._parts.slots.attempts.get(task_id) is not attempt
+                    or self._slots.attempts.get(task_id) is not attempt
                     or not attempt.hands_off
                 ):
                     raise
                 # The report arrived during the write of the hand-off, and that write failed. Try again: the report
                 # is now early, or follows the repeated write.
+
+    def failure(
+        self,
+        error: BaseException,
+        trace: str | None,
+        may_retry: bool | None,
+        delay: timedelta | None,
+        task: StoredTask,
+    ) -> Outcome:
+        """Return the outcome of a reported error. `may_retry` and `delay` are None unless the reporter knew them."""
+        outcome = failed_outcome(
+            task, self._parts.registry.types.get(task.type), error, at=self._parts.clock.now()
+        )
+        # An error from another process has no frames.
+        return attrs.evolve(
+            outcome,
+            failure=attrs.evolve(outcome.failure, stack_trace=trace),
+            may_retry=outcome.may_retry if may_retry is None else may_retry,
+            delay=outcome.delay if delay is None else delay,
+        )
 
     async def end(self, task_id: str, reference: str, ending: Ending, raised_at: str | None) -> None:
         """Store what a runner has learned about a stored hand-off, unless that has ended or the queue has stopped."""
@@ -113,7 +142,7 @@ class HandOffs:
                 conclude(tx, await tx.require(task_id), Parked(reason=str(error)), at=tx.now)
 
         with (
-            self._parts.log.expecting_failure(task_id, raised_at, ending.outcome),
+            self._parts.log.expecting_failure(task_id, raised_at, remarks_on_options(ending.outcome)),
             suppress(HandOffError, TaskNotFoundError),
         ):
             await self._writer.submit(decide, needs_consumer=True)
@@ -131,12 +160,12 @@ class HandOffs:
             return outcome_of(attempt.task)
 
         attempt.keep_early_report(outcome_in, answer)
-        if calling_task(self._parts.progress) == attempt.task.id:
+        if calling_task(self._board) == attempt.task.id:
             # The handler cannot wait for its own return; retrieve a later error so that asyncio does not log it.
             answer.add_done_callback(lambda done: done.cancelled() or done.exception())
             return True
         if (pacer := self._parts.pacer) is not None:
-            if calling_task(self._parts.progress) is None:
+            if calling_task(self._board) is None:
                 return await pacer.limit(answer, "the report of a hand-off waits until its function returns")
             # The other handler may sleep, and simulated time passes only while this one is idle too.
             await pacer.rest(answer)
@@ -159,7 +188,7 @@ class HandOffs:
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )
-        by_value = self._parts.services.cache.by_value
+        by_value = self._cache.by_value
         if new is None:
             await by_value.remember(tx, task)
         elif await by_value.call_of_finished(tx, task):

@@ -6,7 +6,6 @@ from collections.abc import Collection
 from typing import Any
 
 from durable_queue._core.children import Ending
-from durable_queue._engine.attempts.backend import HandlerReturn
 from durable_queue._engine.attempts.errors import (
     failed_outcome,
     handler_outcome,
@@ -17,8 +16,9 @@ from durable_queue._engine.attempts.errors import (
 from durable_queue._engine.attempts.returns import ending_of
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.events.subscriptions import Subscription
+from durable_queue._engine.handlers.backend import HandlerReturn
+from durable_queue._engine.loop.handoffs import HandOffs
 from durable_queue._engine.loop.parts import Parts
-from durable_queue._engine.methods.handoffs import HandOffs
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
@@ -93,7 +93,7 @@ class EngineHost:
         # There is none after a restart, and nobody knows then what the files were before the call.
         miss = self._parts.services.cache.miss_of_hand_off(task.id)
         if miss is not None and ending.new_tasks is None:
-            await self._parts.services.cache.remember(miss, returned.for_cache(), ending.outcome)
+            await self._parts.services.cache.remember(miss, returned, ending.outcome)
         elif ending.new_tasks is None and isinstance(ending.outcome, Completed):
             self._parts.services.cache.warn_of_unknown_call(task_type)
         return ending

@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable
 
 from durable_queue._engine.events.notifier import Notifier
-from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.storage._boundary import StorageBoundary
@@ -19,7 +18,6 @@ class Arrivals:
         storage: makes the announcements.
         notifier: publishes an event for each new task.
         status: says whether the queue is started.
-        timers: polls more often after a request, because a caller often has several.
         on_requests: called when other programs have stored requests.
     """
 
@@ -29,14 +27,12 @@ class Arrivals:
         notifier: Notifier,
         *,
         status: RunStatus,
-        timers: Timers,
         on_requests: Callable[[], None],
     ) -> None:
         self._announced: deque[ExternalChanges] = deque()
         self._from_earlier_adapter = storage.earlier_announcements()
         self._notifier = notifier
         self._status = status
-        self._timers = timers
         self._on_requests = on_requests
 
     @property
@@ -59,7 +55,7 @@ class Arrivals:
         """Publish the new tasks and have the requests taken, if the queue is started."""
         while (waiting := self._announced or self._from_earlier_adapter) and self._status.is_started:
             changes = waiting.popleft()
-            self._notifier.announce(changes)
+            if subscribers := self._notifier.subscribers:
+                subscribers.announce(changes)
             if changes.has_requests:
-                self._timers.hurry()
                 self._on_requests()

@@ -9,7 +9,7 @@ from math import isqrt
 
 import attrs
 
-from durable_queue._engine.limits.meter import (
+from durable_queue._engine.loop.meter import (
     Meter,
 )
 from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad

@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue.errors import STEPS_NOT_DECLARED
-from durable_queue.outcomes import Failed, Outcome
 from durable_queue.retry import ENDLESS, MANY_FAILURES, of_attempts
 from durable_queue.tasks import StoredTask, kind_of
 
@@ -30,7 +29,7 @@ class TaskLog:
 
     def __init__(self, registry: Registry, *, is_confidential: bool, shows_tracebacks: bool) -> None:
         self.keeps_failing: StoredTask | None = None
-        self._raised_elsewhere: dict[str, tuple[str | None, Outcome]] = {}
+        self._raised_elsewhere: dict[str, tuple[str | None, str]] = {}
         self._registry = registry
         self._is_confidential = is_confidential
         self._shows_tracebacks = shows_tracebacks
@@ -47,9 +46,9 @@ class TaskLog:
         self._logged_failures = set()
 
     @contextmanager
-    def expecting_failure(self, task_id: str, raised_at: str | None, outcome: Outcome) -> Iterator[None]:
+    def expecting_failure(self, task_id: str, raised_at: str | None, remarks: str) -> Iterator[None]:
         """Remember where and how a task has failed in another process, while its outcome is stored."""
-        self._raised_elsewhere[task_id] = raised_at, outcome
+        self._raised_elsewhere[task_id] = raised_at, remarks
         try:
             yield
         finally:
@@ -79,18 +78,16 @@ class TaskLog:
         if task.attempts >= MANY_FAILURES and task.retry_policy.max_attempts == ENDLESS:
             self.keeps_failing = task
 
-    def task_failed(
-        self, task: StoredTask, raised_at: str | None = None, outcome: Outcome | None = None
-    ) -> None:
+    def task_failed(self, task: StoredTask, raised_at: str | None = None, remarks: str = "") -> None:
         """Log a task's final failure, without the error's text, which may contain the application's data.
 
         Args:
             task: its record.
             raised_at: the file and line of the error, if an attempt of this queue knows them.
-            outcome: the outcome of that attempt.
+            remarks: names the options that have let that attempt fail.
         """
         self.attempt_failed(task)
-        raised_at, outcome = self._raised_elsewhere.get(task.id, (raised_at, outcome))
+        raised_at, remarks = self._raised_elsewhere.get(task.id, (raised_at, remarks))
         # The failure of a leaf ends every task above it. The lines about the leaf and the root say all.
         is_between = task.parent_id is not None and kind_of(task.last_failure) == "dependency"
         # A retried parent fails again without an attempt of its own.
@@ -106,7 +103,7 @@ class TaskLog:
             task.type,
             attempt,
             _failure_summary(task, raised_at, self._registry, is_confidential=self._is_confidential)
-            + _remarks_on_options(outcome),
+            + remarks,
             extra={"task_id": task.id, "task_type": task.type},
         )
 
@@ -153,14 +150,6 @@ def log_not_interrupted(task: StoredTask) -> None:
         task.type,
         extra={"task_id": task.id, "task_type": task.type},
     )
-
-
-def _remarks_on_options(outcome: Outcome | None) -> str:
-    """Name the options that have let a task fail. They may expect another class of error than the task raises."""
-    if not isinstance(outcome, Failed):
-        return ""
-    unmatched = "; defer_on has not matched this error" if outcome.is_unmatched else ""
-    return unmatched + ("; retry_if has refused a retry" if outcome.is_refused else "")
 
 
 def _failure_summary(

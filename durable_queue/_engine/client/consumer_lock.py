@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 from enum import Enum
 
-from durable_queue._engine.loop.arrivals import Arrivals
+from durable_queue._engine.client.arrivals import Arrivals
 from durable_queue._engine.storage_faults import Faults
 from durable_queue.capabilities import StorageListener
 from durable_queue.errors import StorageClosedError

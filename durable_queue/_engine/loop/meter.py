@@ -8,7 +8,7 @@ from datetime import timedelta
 from itertools import islice
 from typing import TypeAlias
 
-from durable_queue.events import QueueEvent, TaskCompleted, TaskFailed, TaskRetryScheduled
+from durable_queue._core.transaction import EventKind
 from durable_queue.health import AttemptDurations
 from durable_queue.outcomes import Completed, Failed, Outcome
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -25,9 +25,9 @@ THROUGHPUT_WINDOW = 60
 
 _ZERO = timedelta(0)
 _ATTEMPT_ENDS = (
-    (TaskStatus.COMPLETED, TaskCompleted),
-    (TaskStatus.FAILED, TaskFailed),
-    (TaskStatus.RETRY_SCHEDULED, TaskRetryScheduled),
+    (TaskStatus.COMPLETED, "completed"),
+    (TaskStatus.FAILED, "failed"),
+    (TaskStatus.RETRY_SCHEDULED, "retry_scheduled"),
 )
 
 
@@ -68,7 +68,7 @@ class Meter:
             self.count += ended
             self._add_to_throughput(ended)
 
-    def record_hand_off(self, task: StoredTask, event: type[QueueEvent] | None) -> None:
+    def record_hand_off(self, task: StoredTask, event: EventKind | None) -> None:
         """Record a stored change of a task with a hand-off reference, if it has completed or failed the attempt."""
         # A reopened task keeps the reference, and may be failed by a dependency before its first attempt.
         if (task.status, event) not in _ATTEMPT_ENDS or not task.attempts:
@@ -77,7 +77,7 @@ class Meter:
         if task.started_at is not None:
             # By the wall clock, because a hand-off outlasts the process.
             duration = max(_ZERO, task.updated_at - task.started_at)
-            self.samples.append((task.type, duration, event is not TaskCompleted, False))
+            self.samples.append((task.type, duration, event != "completed", False))
             self.count += 1
 
     def _add_to_throughput(self, ended: int) -> None:
