@@ -23,9 +23,9 @@ from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._runners.dask.call import pack, sendable
 from durable_queue._runners.dask.watch import Link, Watch
 from durable_queue._runners.importing import is_being_defined
+from durable_queue._states import RunState
 from durable_queue._util.checks import check_delay
 from durable_queue.clock import Duration
-from durable_queue.health import RunState
 from durable_queue.tasks import StoredTask
 
 __all__ = ["DaskRunner"]

@@ -16,6 +16,8 @@ from typing import Any
 
 from durable_queue._compat.adapters import answers as answers
 from durable_queue._compat.adapters import is_borrowing as is_borrowing
+from durable_queue._states import Consumer as Consumer
+from durable_queue._states import Outage as Outage
 from durable_queue._util.error_json import error_from_json
 from durable_queue._util.pause import Pause
 from durable_queue._util.storage_faults import describe_failed_write
@@ -23,7 +25,6 @@ from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.capabilities import Request as Request
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueInUseError, StorageError
-from durable_queue.health import Consumer, Outage
 
 __all__ = [
     "ABANDONED_AFTER",

@@ -76,6 +76,9 @@ from durable_queue._options.register import FIRST_VERSION
 from durable_queue._own_storage import OwnStorage
 from durable_queue._queue_base import QueueBase
 from durable_queue._queue_base import engine_of as engine_of
+from durable_queue._states import Consumer
+from durable_queue._states import DrainResult as DrainResult
+from durable_queue._states import RunState as RunState
 from durable_queue._util.checks import (
     check_choice,
     check_count,
@@ -97,13 +100,9 @@ from durable_queue.errors import (
     HandOffError,
     QueueStateError,
 )
-from durable_queue.events import QueueEvent
 from durable_queue.functions import TaskFunction
 from durable_queue.gates import ManualGate
 from durable_queue.graph import TaskGraph, graph_nodes
-from durable_queue.health import Consumer, ProgressReport, QueueHealth
-from durable_queue.health import DrainResult as DrainResult
-from durable_queue.health import RunState as RunState
 from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
@@ -120,7 +119,7 @@ if TYPE_CHECKING:
 __all__ = ["DrainResult", "DurableQueue", "RunState"]
 
 _Task = TypeVar("_Task", bound=Task)
-_Event = TypeVar("_Event", bound=QueueEvent)
+_Event = TypeVar("_Event", bound="durable_queue.QueueEvent")
 _T = TypeVar("_T")
 _Class = TypeVar("_Class", bound=type)
 _Init = TypeVar("_Init", bound=Callable[..., None])
@@ -1099,10 +1098,12 @@ class DurableQueue(QueueBase):
         return self._engine.registry.result_of(task, as_type)
 
     @overload
-    def subscribe(self, *, buffer: int = 1024) -> Subscription[QueueEvent]: ...
+    def subscribe(self, *, buffer: int = 1024) -> Subscription[durable_queue.QueueEvent]: ...
     @overload
     def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> Subscription[_Event]: ...
-    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> Subscription[Any]:
+    def subscribe(
+        self, *event_types: type[durable_queue.QueueEvent], buffer: int = 1024
+    ) -> Subscription[Any]:
         """Subscribe to the queue's events from now on, such as `TaskCompleted`.
 
         Args:
@@ -1711,12 +1712,12 @@ class DurableQueue(QueueBase):
         self._engine.binding.bind()
         return await self._engine.queries.dead_letters(limit, after, reason)
 
-    async def progress(self) -> dict[str, ProgressReport]:
+    async def progress(self) -> dict[str, durable_queue.ProgressReport]:
         """Return the latest progress reports of the running tasks, by id. It works from any process."""
         self._engine.binding.bind()
         return await self._engine.dispatcher.progress()
 
-    def progress_of(self, task_id: str) -> ProgressReport | None:
+    def progress_of(self, task_id: str) -> durable_queue.ProgressReport | None:
         """Return the latest known progress report of a task's current attempt, or None.
 
         This method never waits. If another process is the consumer, it asks that process, and returns the answer to an
@@ -1736,13 +1737,13 @@ class DurableQueue(QueueBase):
         mailbox = self._engine.storage.consumer_mailbox
         return None if mailbox is None else await self._engine.writer.read(mailbox.consumer())
 
-    async def health(self) -> QueueHealth:
+    async def health(self) -> durable_queue.QueueHealth:
         """Return the queue's state and load, as a `QueueHealth`.
 
         This also works while the storage fails, and the counts of tasks are then None. SQLite takes about 0.2 s to
         count a million unfinished tasks, and other calls wait meanwhile.
         """
-        from durable_queue._engine.methods.operations import Health
+        from durable_queue._engine.methods.questions import Health
 
         self._engine.binding.bind()
         return await self._engine.queries.whole_health(
@@ -1765,7 +1766,7 @@ class DurableQueue(QueueBase):
             CorruptRecordError: the record cannot be read.
         """
         from durable_queue._core.explaining import explain
-        from durable_queue._engine.methods.operations import Explain
+        from durable_queue._engine.methods.questions import Explain
         from durable_queue._engine.methods.situation import explain_with
 
         check_name(task_id, "task_id")
@@ -1786,7 +1787,7 @@ class DurableQueue(QueueBase):
             sentence, which does not name the group.
         """
         from durable_queue._core.explaining import explain_group
-        from durable_queue._engine.methods.operations import ExplainGroup
+        from durable_queue._engine.methods.questions import ExplainGroup
         from durable_queue._engine.methods.situation import explain_with
 
         check_name(group, "group")

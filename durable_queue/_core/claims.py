@@ -12,15 +12,12 @@ from durable_queue._core.dependencies import end_expired, settle
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.keys import Successors
 from durable_queue._core.precedence import may_have_to_wait
-from durable_queue._core.ready_cache import ReadyCache
+from durable_queue._core.ready_cache import MAX_SKIPPED, ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue.outcomes import Completed
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
-
-MAX_SKIPPED = 500
-"""How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
 
 MAX_WAITING_FOR_RATES = 2 * MAX_SKIPPED
 """How many tasks of one type wait in lines for rates. A claim without lines may look this far too: its reads double."""

@@ -15,14 +15,17 @@ rule here only catches those that a cancel or a retry has left without one.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from typing import TYPE_CHECKING
 
 from durable_queue._core.cleanups import Cleanups, Searches, may_be_cleanup, may_change_trees
 from durable_queue._core.scheduling import GROUP, is_run_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue._core.waits import Ahead, Wait
-from durable_queue.outcomes import Interrupted
 from durable_queue.tasks import StoredTask, TaskStatus
+
+if TYPE_CHECKING:
+    from durable_queue.outcomes import Interrupted
 
 _LAST_RUN = object()
 """The cause of the lines in which last runs take turns."""

@@ -14,6 +14,9 @@ from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import ready_key
 from durable_queue.tasks import CLAIMABLE_STATUSES, TERMINAL_STATUSES, StoredTask
 
+MAX_SKIPPED = 500
+"""How many ready tasks of one type a claim looks past, because they are parked or their key of a rate has to wait."""
+
 MIN_AHEAD, ROUNDS_AHEAD, MAX_AHEAD = 64, 4, 256
 """How many tasks are read ahead: enough for some rounds of all slots, within bounds."""
 

@@ -13,7 +13,7 @@ import attrs
 from durable_queue._core.ordering import first_in_line, is_in_line
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import RUNNING, WAITING, unblock
-from durable_queue.health import Survey
+from durable_queue._states import Survey
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import is_eligible, ready_since
 

@@ -25,9 +25,13 @@ from __future__ import annotations
 
 import asyncio
 from enum import Enum, auto
+from typing import TYPE_CHECKING
 
+from durable_queue._states import RunState
 from durable_queue._util.fork import Process
-from durable_queue.health import RecoveryReport, RunState
+
+if TYPE_CHECKING:
+    from durable_queue.health import RecoveryReport
 
 
 class Phase(Enum):

@@ -76,6 +76,11 @@ class Faults:
         self._failed_at = -math.inf
         self._has_warned = False
         self._unreadable: set[str | None] = set()
+        self._watcher: Callable[[BaseException, int], object] | None = None
+
+    def watch(self, watcher: Callable[[BaseException, int], object]) -> None:
+        """Call a function with each failure from now on, and with how many there have been in a row."""
+        self._watcher = watcher
 
     def report(
         self,
@@ -143,6 +148,8 @@ class Faults:
         _clear_tracebacks(error)
         if self._hooks.observer is not None:
             self._hooks.observer.storage_failed(operation, error)
+        if self._watcher is not None:
+            self._watcher(error, consecutive)
         if subscribers := self._notifier.subscribers:
             subscribers.storage_failed(
                 operation=operation, error=error, traceback=trace, consecutive=consecutive, is_final=is_final

@@ -10,8 +10,8 @@ from typing import NamedTuple
 from durable_queue._core.family import QUERY_COST
 from durable_queue._core.surveying import survey_from_outside
 from durable_queue._core.transaction import Transaction
+from durable_queue._states import Survey
 from durable_queue.errors import CorruptRecordError
-from durable_queue.health import Survey
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.storage import TaskFilter
 from durable_queue.tasks import StoredTask, TaskStatus

@@ -46,8 +46,6 @@ from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock
 from durable_queue.errors import DurableQueueError, QueueClosedError, QueueStateError
-from durable_queue.events import QueueEvent
-from durable_queue.health import ProgressReport
 from durable_queue.queue import DurableQueue, RunState, completions_of, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
@@ -58,7 +56,7 @@ __all__ = ["BlockingQueue", "BlockingSubscription"]
 P = ParamSpec("P")
 T = TypeVar("T")
 _Task = TypeVar("_Task", bound=Task)
-_Event = TypeVar("_Event", bound=QueueEvent)
+_Event = TypeVar("_Event", bound="durable_queue.QueueEvent")
 
 LAST_SECONDS = EXIT_SECONDS
 """The name of `EXIT_SECONDS` in an earlier release."""
@@ -430,13 +428,13 @@ class BlockingQueue:
             coroutine.close()
             raise
 
-    def progress(self) -> dict[str, ProgressReport]:
+    def progress(self) -> dict[str, durable_queue.ProgressReport]:
         """See `DurableQueue.progress`."""
         queue, thread = self.asynchronous, self._open()
         latest = None if self._asks_consumer else Fallback(engine_of(queue).latest_progress)
-        return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
+        return cast("dict[str, durable_queue.ProgressReport]", thread.call(queue.progress, fallback=latest))
 
-    def progress_of(self, task_id: str) -> ProgressReport | None:
+    def progress_of(self, task_id: str) -> durable_queue.ProgressReport | None:
         """Return the latest progress report of a task's current attempt, or None.
 
         If another process is the consumer, this waits for its answer, unlike `DurableQueue.progress_of`.
@@ -467,10 +465,12 @@ class BlockingQueue:
         return handler_decorator(self.register, task_class, options)
 
     @overload
-    def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[QueueEvent]: ...
+    def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[durable_queue.QueueEvent]: ...
     @overload
     def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> BlockingSubscription[_Event]: ...
-    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> BlockingSubscription[Any]:
+    def subscribe(
+        self, *event_types: type[durable_queue.QueueEvent], buffer: int = 1024
+    ) -> BlockingSubscription[Any]:
         """Subscribe to the queue's events from now on. The arguments are those of `DurableQueue.subscribe`.
 
         Returns:

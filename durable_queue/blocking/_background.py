@@ -30,13 +30,13 @@ import attrs
 
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS
 from durable_queue._engine.lifecycle.until_done import Duty
+from durable_queue._states import Consumer
 from durable_queue.blocking._loaded_files import LoadedFiles
 from durable_queue.blocking._worker_command import WorkerCommand, current_folder
 from durable_queue.blocking._worker_log import WorkerLog
 from durable_queue.blocking._worker_state import WorkerFacts, WorkerState
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import QueueStateError
-from durable_queue.health import Consumer
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 

@@ -9,13 +9,13 @@ from datetime import timedelta
 from functools import partial
 from typing import Generic, Self
 
+import durable_queue
 from durable_queue._engine.events.subscriptions import Event_co, Subscription
 from durable_queue._util.checks import check_optional_delay
 from durable_queue.blocking._inline import Deadline, Fallback
 from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.clock import Duration, QueueClock, within
 from durable_queue.errors import QueueClosedError
-from durable_queue.events import EventsMissed
 
 
 class BlockingSubscription(Generic[Event_co]):
@@ -35,7 +35,7 @@ class BlockingSubscription(Generic[Event_co]):
         self._events = events
         self._clock, self._open, self._call_sync = clock, open_thread, call_sync
         # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
-        self._taken: deque[Event_co | EventsMissed] = deque()
+        self._taken: deque[Event_co | durable_queue.EventsMissed] = deque()
 
     def __enter__(self) -> Self:
         return self
@@ -51,13 +51,13 @@ class BlockingSubscription(Generic[Event_co]):
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Event_co | EventsMissed:
+    def __next__(self) -> Event_co | durable_queue.EventsMissed:
         try:
             return self.get()
         except QueueClosedError:
             raise StopIteration from None
 
-    def get(self, *, timeout: Duration | None = None) -> Event_co | EventsMissed:
+    def get(self, *, timeout: Duration | None = None) -> Event_co | durable_queue.EventsMissed:
         """Wait for the next event and return it.
 
         Args:
@@ -84,7 +84,7 @@ class BlockingSubscription(Generic[Event_co]):
                 if not self._taken:
                     raise
 
-    def take(self) -> list[Event_co | EventsMissed]:
+    def take(self) -> list[Event_co | durable_queue.EventsMissed]:
         """Return the buffered events without waiting."""
         try:
             self._call_sync(self._collect, Fallback(self._collect))

@@ -8,9 +8,9 @@ from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
+from durable_queue._states import RunState
 from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.clock import SystemQueueClock
-from durable_queue.health import RunState
 
 if TYPE_CHECKING:
     from durable_queue._engine.loop.slots import Slots

@@ -17,6 +17,7 @@ from pathlib import Path
 import attrs
 
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
+from durable_queue._states import Consumer
 from durable_queue.blocking._worker_command import (
     WorkerCommand,
     current_folder,
@@ -27,7 +28,6 @@ from durable_queue.blocking._worker_log import WorkerLog
 from durable_queue.blocking._worker_state import WorkerFacts, WorkerState
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError, QueueInUseError
-from durable_queue.health import Consumer
 from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 

@@ -29,8 +29,8 @@ from typing import NamedTuple
 
 import attrs
 
+from durable_queue._states import Consumer
 from durable_queue.blocking._worker_log import open_beside
-from durable_queue.health import Consumer
 from durable_queue_sqlite._file.consumer_lock import FileConsumerLock, noting_worker
 from durable_queue_sqlite._file.lock_file import LockFile
 

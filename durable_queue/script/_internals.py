@@ -7,6 +7,7 @@ active.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,11 +16,11 @@ from typing import Any, TypeVar, cast
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.caching.cache import Comparison
+from durable_queue._states import DrainResult
 from durable_queue._util.templates import Results
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageError
-from durable_queue.health import DrainResult
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.retry import MANY_FAILURES
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -131,6 +132,12 @@ class Internals:
     def is_storage_failing(self) -> bool:
         """Whether the queue is waiting out a failure of its storage."""
         return bool(self._engine.faults.consecutive or self._engine.consumer.failed.by_task)
+
+    def storage_failures(self) -> deque[tuple[BaseException, int]]:
+        """Return what collects the latest failures of the storage from now on, each with its number in the row."""
+        failures: deque[tuple[BaseException, int]] = deque(maxlen=1024)
+        self._engine.faults.watch(lambda *failure: failures.append(failure))
+        return failures
 
     def drain(self, *, within: float, timeout: float) -> DrainResult:
         """Drain the queue; raise TimeoutError sooner if an attempt asks whether the caller has seen Ctrl+C.

@@ -8,7 +8,6 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, TypeAlias
 
 from durable_queue.blocking import BlockingQueue
-from durable_queue.events import TaskCompleted
 from durable_queue.script._messages import is_on_terminal, say, summary
 from durable_queue.tasks import TaskStatus
 
@@ -94,6 +93,8 @@ def _bar(title: str) -> Bar | None:
 
 
 def _drawing(queue: BlockingQueue, count: _Counter, bar: Bar, hits: int) -> Iterator[Tick]:
+    from durable_queue.events import TaskCompleted  # noqa: PLC0415 - only a bar needs events
+
     counts = count()
 
     def tick() -> None:

@@ -10,7 +10,6 @@ from durable_queue._util.storage_faults import fault_of
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import StorageError
-from durable_queue.events import QueueStorageFailure
 from durable_queue.script._internals import Internals
 from durable_queue.script._marks import mark_of
 from durable_queue.script._messages import Messages, say, waiting_for_storage
@@ -49,8 +48,7 @@ class Waiting:
         Raises:
             StorageError: the storage is gone. Its other failures are waited out.
         """
-        # The subscription ends with the queue. Ending it here would delay the reaction to Ctrl+C.
-        failures = self._queue.subscribe(QueueStorageFailure)
+        failures = self._internals.storage_failures()
         self._queue.resume()
         while True:
             try:
@@ -62,16 +60,15 @@ class Waiting:
                 if not (error.is_outage or self._internals.is_storage_failing):
                     raise
                 self._queue.call(asyncio.sleep(TICK))
-            for event in failures.take():
-                if isinstance(event, QueueStorageFailure):
-                    self._note_failure(event)
+            while failures:
+                self._note_failure(*failures.popleft())
 
-    def _note_failure(self, event: QueueStorageFailure) -> None:
-        self._check_is_there(event.error)
+    def _note_failure(self, error: BaseException, consecutive: int) -> None:
+        self._check_is_there(error)
         # A single failure is only in the log, because the next try usually succeeds.
-        if event.consecutive > 1 and (fault := fault_of(event.error)) not in self._explained_faults:
+        if consecutive > 1 and (fault := fault_of(error)) not in self._explained_faults:
             self._explained_faults.add(fault)
-            say(waiting_for_storage(event.error))
+            say(waiting_for_storage(error))
 
     def _check_is_there(self, error: BaseException) -> None:
         if fault_of(error) == "missing":

@@ -9,6 +9,7 @@ never leaves half of it done. The queue treats any exception as a fault of the s
 The numbered clauses are in ``docs/maintainers/storage-contract.md``; `contract_tests.QueueStorageContract` checks them.
 """
 
+from durable_queue._states import Survey
 from durable_queue._util.exports import set_module
 from durable_queue.capabilities import (
     Answer,
@@ -29,7 +30,6 @@ from durable_queue.changes import (
     Update,
     WriteConflictError,
 )
-from durable_queue.health import Survey
 
 # These four are only for the library and its SQLite adapter. They skip the converters of `StoredTask`.
 from durable_queue.storage._copies import BLANK as BLANK

@@ -10,11 +10,11 @@ from types import TracebackType
 from typing import Any, ParamSpec, Self, TypeVar
 
 from durable_queue._compat import adapters
+from durable_queue._states import Survey
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability
 from durable_queue.changes import Change
 from durable_queue.errors import STEPS_NOT_DECLARED, CorruptRecordError
-from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage._interface import QueueStorage
 from durable_queue.storage._keys import KeysInUse

@@ -9,11 +9,11 @@ from collections.abc import Set as AbstractSet
 from datetime import datetime
 
 from durable_queue._compat.adapters import EarlierNames, declared_by, listener_in
+from durable_queue._states import Survey
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability, StorageListener
 from durable_queue.changes import Change, Delete, Save, Update
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageError, TaskAlreadyExistsError
-from durable_queue.health import Survey
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage._keys import KeysInUse
 from durable_queue.storage._ordering import counted, counted_by_minute, is_eligible, order_key, ready_key

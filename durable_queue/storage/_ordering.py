@@ -10,9 +10,9 @@ from operator import attrgetter
 
 import attrs
 
+from durable_queue._states import Survey
 from durable_queue._util.checks import FRONT_PREFIX
 from durable_queue.errors import DependencyCycleError
-from durable_queue.health import Survey
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 OrderKey = tuple[datetime, int, str]

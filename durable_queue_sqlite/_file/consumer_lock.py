@@ -19,7 +19,7 @@ from typing import Any, Final
 import attrs
 
 from durable_queue.errors import WAYS_BESIDE_CONSUMER, QueueInUseError, StorageError
-from durable_queue.health import Consumer, Outage
+from durable_queue.mailbox import Consumer, Outage
 from durable_queue_sqlite._file.folder_lock import FolderLock
 from durable_queue_sqlite._file.lock_file import LockFile
 from durable_queue_sqlite._file.opening import MEMORY, Identity, identity

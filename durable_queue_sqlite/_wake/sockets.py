@@ -10,7 +10,6 @@ import errno
 import select
 import socket
 import sys
-import tempfile
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -118,4 +117,8 @@ def _new_socket() -> socket.socket:
 
 
 def _address(name: str) -> str:
-    return f"\0{name}" if HAS_ABSTRACT_NAMES else str(Path(tempfile.gettempdir(), name))
+    if HAS_ABSTRACT_NAMES:
+        return f"\0{name}"
+    import tempfile  # noqa: PLC0415 - it takes milliseconds, and Linux does not need it
+
+    return str(Path(tempfile.gettempdir(), name))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from datetime import timedelta
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
@@ -15,13 +15,15 @@ from durable_queue._engine.handlers.elsewhere import Place
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.storage_faults import Faults
+from durable_queue._states import RunState
 from durable_queue.clock import QueueClock
-from durable_queue.events import QueueEvent
 from durable_queue.gates import ManualGate
-from durable_queue.health import RunState
 from durable_queue.outcomes import Outcome
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue.events import QueueEvent
 
 
 class RaisedElsewhere(Exception):  # noqa: N818 - a wrapper, not an error

@@ -1,6 +1,6 @@
 """What a program can expect of the holder of the consumer lock."""
 
-from durable_queue.health import Consumer
+from durable_queue._states import Consumer
 
 LOCK_POLL_SECONDS = 0.1
 """How often a worker tries again if it cannot start yet."""

@@ -10,13 +10,13 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue.clock import QueueClock, within
 from durable_queue.errors import QueueClosedError, TaskNotFoundError
 from durable_queue.tasks import TERMINAL_STATUSES, StoredTask
 
 if TYPE_CHECKING:
     from durable_queue._engine.events.subscribers import Subscribers
-    from durable_queue._engine.events.subscriptions import Subscription
     from durable_queue.events import QueueEvent
 
 _first_subscription = threading.Lock()

@@ -9,16 +9,18 @@ from datetime import datetime
 from types import TracebackType
 from typing import TYPE_CHECKING, Generic, Self, TypeVar, cast
 
+import durable_queue
 from durable_queue._util.exports import set_module
-from durable_queue.events import EventsMissed, QueueEvent
 
 if TYPE_CHECKING:
     import typing_extensions
 
     # With a default, a bare `Subscription` is a complete annotation. Python has defaults from 3.13 on.
-    Event_co = typing_extensions.TypeVar("Event_co", bound=QueueEvent, covariant=True, default=QueueEvent)
+    Event_co = typing_extensions.TypeVar(
+        "Event_co", bound="durable_queue.QueueEvent", covariant=True, default=durable_queue.QueueEvent
+    )
 else:
-    Event_co = TypeVar("Event_co", bound=QueueEvent, covariant=True)
+    Event_co = TypeVar("Event_co", bound="durable_queue.QueueEvent", covariant=True)
 
 
 class Subscription(Generic[Event_co]):
@@ -28,9 +30,11 @@ class Subscription(Generic[Event_co]):
     dropped, and one `EventsMissed` reports their number.
     """
 
-    def __init__(self, wanted: tuple[type[QueueEvent], ...], size: int, now: Callable[[], datetime]) -> None:
+    def __init__(
+        self, wanted: tuple[type[durable_queue.QueueEvent], ...], size: int, now: Callable[[], datetime]
+    ) -> None:
         self._wanted = wanted
-        self._buffer: deque[QueueEvent] = deque()
+        self._buffer: deque[durable_queue.QueueEvent] = deque()
         self._size = size
         self._now = now
         self._missed = 0
@@ -50,7 +54,7 @@ class Subscription(Generic[Event_co]):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Event_co | EventsMissed:
+    async def __anext__(self) -> Event_co | durable_queue.EventsMissed:
         while not self._buffer and not self._missed:
             if self._ended:
                 raise StopAsyncIteration
@@ -65,14 +69,16 @@ class Subscription(Generic[Event_co]):
                     self._waiter = None
         return self._next()
 
-    def take(self) -> list[Event_co | EventsMissed]:
+    def take(self) -> list[Event_co | durable_queue.EventsMissed]:
         """Remove and return the buffered events, without waiting."""
         taken = []
         while self._buffer or self._missed:
             taken.append(self._next())
         return taken
 
-    def deliver(self, event: QueueEvent, kind: type[QueueEvent] | None = None) -> None:
+    def deliver(
+        self, event: durable_queue.QueueEvent, kind: type[durable_queue.QueueEvent] | None = None
+    ) -> None:
         """Buffer an event if its class, or the `kind` that it stands for, is subscribed to."""
         if self._ended or (self._wanted and not issubclass(kind or type(event), self._wanted)):
             return
@@ -92,10 +98,10 @@ class Subscription(Generic[Event_co]):
         """Whether the subscription has stopped accepting events."""
         return self._ended
 
-    def _next(self) -> Event_co | EventsMissed:
+    def _next(self) -> Event_co | durable_queue.EventsMissed:
         if self._missed:
             count, self._missed = self._missed, 0
-            return EventsMissed(at=self._now(), count=count)
+            return durable_queue.EventsMissed(at=self._now(), count=count)
         return cast(Event_co, self._buffer.popleft())
 
     def _wake(self) -> None:

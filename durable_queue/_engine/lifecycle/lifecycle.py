@@ -54,11 +54,11 @@ from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.run_status import Move, Phase
+from durable_queue._states import RunState
 from durable_queue._util.storage_faults import name_with_cause
 from durable_queue._util.subprocesses import ages_of_subprocesses
 from durable_queue.clock import TimerHandle, within
 from durable_queue.errors import QueueClosedError, QueueInUseError, QueueStateError
-from durable_queue.health import RunState
 
 logger = logging.getLogger("durable_queue")
 

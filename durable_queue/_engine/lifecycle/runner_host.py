@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.errors import (
@@ -20,11 +20,13 @@ from durable_queue._engine.handlers.backend import HandlerReturn
 from durable_queue._engine.loop.handoffs import HandOffs
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.registry.task_type import TaskType
-from durable_queue.events import QueueEvent
+from durable_queue._states import RunState
 from durable_queue.gates import ManualGate
-from durable_queue.health import RunState
 from durable_queue.outcomes import Completed, Outcome
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue.events import QueueEvent
 
 EVENT_BUFFER = 1024
 

@@ -25,8 +25,8 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.storage_faults import is_locked
+from durable_queue._states import Consumer, RunState
 from durable_queue.errors import StorageError
-from durable_queue.health import Consumer, RunState
 from durable_queue.storage import QueueStorage, pages
 from durable_queue.storage._ordering import can_be_claimed
 from durable_queue.tasks import StoredTask, TaskStatus

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from durable_queue._engine.attempts.references import is_on_cluster
 from durable_queue._engine.attempts.runner import Runner
+from durable_queue._states import Outage
 from durable_queue.clock import QueueClock
-from durable_queue.health import Outage
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 

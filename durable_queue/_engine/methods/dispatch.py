@@ -24,12 +24,12 @@ from durable_queue.errors import (
     QueueInUseError,
     StorageError,
 )
-from durable_queue.health import ProgressReport
 from durable_queue.mailbox import Mailbox, Request, Stopwatch
 
 if TYPE_CHECKING:
     from durable_queue._engine.methods.bodies import Bodies
     from durable_queue._engine.methods.replies import Reply
+    from durable_queue.health import ProgressReport
 
 T = TypeVar("T")
 
@@ -143,7 +143,7 @@ class Dispatcher:
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""
-        from durable_queue._engine.methods.operations import Progress
+        from durable_queue._engine.methods.questions import Progress
 
         reports = (await self.ask(Progress())).answer
         self._progress = reports or {}, Stopwatch(self._target.clock)

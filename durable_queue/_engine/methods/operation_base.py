@@ -14,11 +14,11 @@ from durable_queue._engine.client.writer import Caller, Writer
 from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.waits import Waits
-from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:
     from durable_queue._engine.loop.parts import Parts
+    from durable_queue.health import ProgressReport, QueueHealth
 
 T = TypeVar("T")
 

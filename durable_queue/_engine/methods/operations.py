@@ -19,7 +19,6 @@ import attrs
 
 from durable_queue._core import (
     cancelling,
-    explaining,
     holding,
     operations,
     reopening,
@@ -33,13 +32,11 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.client.writer import Caller
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.methods.operation_base import Operation, Query, T, Target
-from durable_queue._engine.methods.situation import explain_here
+from durable_queue._engine.methods.questions import Explain, ExplainGroup, Health, Progress
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
 from durable_queue.clock import EPOCH
 from durable_queue.errors import DecryptionError, TaskNotFoundError
-from durable_queue.explanations import Explanation, GroupExplanation
-from durable_queue.health import ProgressReport, QueueHealth
 from durable_queue.letters import DeadReason, ReplayResult
 from durable_queue.outcomes import Completed
 from durable_queue.retry import RetryPolicy
@@ -468,46 +465,6 @@ class Reencrypt(Operation[int]):
             )
         await rotation.finish()
         return rest.so_far
-
-
-@attrs.define(repr=False, eq=False)
-class Explain(Query[Explanation]):
-    name, answer_type = "explain", Explanation
-    has_contents = True
-
-    task_id: str
-
-    async def run(self, target: Target, caller: Caller) -> Explanation:
-        return await explain_here(target, explaining.explain, self.task_id)
-
-
-@attrs.define(repr=False, eq=False)
-class ExplainGroup(Query[GroupExplanation]):
-    name, answer_type = "explain_group", GroupExplanation
-    has_contents = True
-
-    group: str
-
-    async def run(self, target: Target, caller: Caller) -> GroupExplanation:
-        return await explain_here(target, explaining.explain_group, self.group)
-
-
-@attrs.define(repr=False, eq=False)
-class Health(Query[QueueHealth]):
-    name, answer_type = "health", QueueHealth
-
-    async def run(self, target: Target, caller: Caller) -> QueueHealth:
-        # The caller counts the tasks itself, which would hold up the consumer's writes.
-        return target.own_health()
-
-
-@attrs.define(repr=False, eq=False)
-class Progress(Query[dict[str, ProgressReport]]):
-    name, answer_type = "progress", dict[str, ProgressReport]
-    has_contents = True
-
-    async def run(self, target: Target, caller: Caller) -> dict[str, ProgressReport]:
-        return target.latest_progress()
 
 
 OPERATIONS: dict[str, type[Operation[Any]]] = {

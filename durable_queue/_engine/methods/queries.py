@@ -15,7 +15,6 @@ from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.methods.tree_counts import tasks_of_tree
 from durable_queue._util.storage_faults import fault_of, with_cause
-from durable_queue.health import QueueHealth
 from durable_queue.letters import DeadLetter, DeadReason
 from durable_queue.storage import PAGE_SIZE, TaskFilter
 from durable_queue.storage._ordering import order_key
@@ -23,6 +22,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
     from durable_queue._engine.methods.replies import Reply
+    from durable_queue.health import QueueHealth
 
     # Programs use the counts as a dict[TaskStatus, int], as a dict[str, int], and index them with either kind of key.
     # Only a dict[Any, int] allows all that, so these classes add that a loop over it yields statuses.
@@ -133,6 +133,8 @@ class Queries:
 
     def health(self) -> QueueHealth:
         """Return the state of the queue as far as the client's half has it in memory."""
+        from durable_queue.health import QueueHealth  # noqa: PLC0415 - most programs never ask
+
         parts, faults = self._parts, self._parts.faults
         return QueueHealth(
             at=parts.clock.now(),

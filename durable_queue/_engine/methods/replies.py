@@ -6,8 +6,8 @@ from typing import Generic, TypeVar
 
 import attrs
 
+from durable_queue._states import Consumer
 from durable_queue._util.storage_faults import describe_failed_write, with_cause
-from durable_queue.health import Consumer
 
 T = TypeVar("T")
 

@@ -24,9 +24,9 @@ from durable_queue._engine.limits.rates import limit_key_of, microseconds
 from durable_queue._engine.methods.operation_base import Target
 from durable_queue._engine.methods.replies import Reply
 from durable_queue._engine.storage_faults import MAX_WRITE_FAILURES
+from durable_queue._states import RunState
 from durable_queue.clock import later
 from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
-from durable_queue.health import RunState
 from durable_queue.tasks import StoredTask, TaskFailure
 
 if TYPE_CHECKING:

@@ -16,6 +16,7 @@ from durable_queue._engine.handlers.backend import calling_backend
 from durable_queue._engine.methods.hints import deletion_hint, hold_hint
 from durable_queue._engine.simulation import check_made_in_block, open_simulations
 from durable_queue._engine.storage_faults import is_locked
+from durable_queue._states import RunState
 from durable_queue._util.pause import Pause
 from durable_queue.clock import within
 from durable_queue.errors import (
@@ -26,7 +27,6 @@ from durable_queue.errors import (
     TaskFailedError,
     TaskNotFoundError,
 )
-from durable_queue.health import RunState
 from durable_queue.mailbox import REQUEST_TIMEOUT, Mailbox, Stopwatch
 from durable_queue.storage import TaskFilter
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
