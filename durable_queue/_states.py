@@ -1,4 +1,4 @@
-"""The values of `durable_queue.health` that every queue needs. Its reports take longer to load, and few ask for them."""
+"""The values of `durable_queue.health` that every queue needs. Its reports take long to load, and few ask for them."""
 
 import os
 import platform
