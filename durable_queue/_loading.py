@@ -41,6 +41,7 @@ def _imports() -> Iterator[None]:
     import durable_queue._engine.methods.situation
 
     yield
+    import durable_queue._engine.methods.dead_letters
     import durable_queue._engine.methods.open_requests
     import durable_queue._engine.methods.replacing
 

@@ -1,4 +1,4 @@
-"""The values of `durable_queue.health` that every queue needs. Its reports take long to load, and few ask for them."""
+"""The values of `health` and `letters` that every queue needs. The other classes there take long to load."""
 
 import os
 import platform
@@ -191,4 +191,24 @@ class DrainResult:
     held: int
 
 
+class DeadReason(Enum):
+    """Why a task is a dead letter."""
+
+    ATTEMPTS = "attempts"
+    """Its last attempt failed; no more were allowed."""
+    REFUSED = "refused"
+    """An attempt failed with an error that is not retried, though there were attempts left."""
+    PAYLOAD = "payload"
+    """Its payload does not decode or could not be migrated, or its result or children cannot be stored."""
+    UNKNOWN_TYPE = "unknownType"
+    """No handler was registered for its type."""
+    INTERRUPTED = "interrupted"
+    """Its process ended during its last attempt, or too often."""
+    EXPIRED = "expired"
+    """It had not started by its expiry time."""
+    DEPENDENCY = "dependency"
+    """A child did not complete, or a dependency did not and the policy is `fail`."""
+
+
+set_module("durable_queue.letters", DeadReason)
 set_module("durable_queue.health", Consumer, DrainResult, Outage, RunState, Survey)

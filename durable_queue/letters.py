@@ -3,32 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from enum import Enum
 
 import attrs
 
+from durable_queue._states import DeadReason
 from durable_queue.tasks import StoredTask
 
 __all__ = ["DeadLetter", "DeadReason", "ReplayResult"]
-
-
-class DeadReason(Enum):
-    """Why a task is a dead letter."""
-
-    ATTEMPTS = "attempts"
-    """Its last attempt failed; no more were allowed."""
-    REFUSED = "refused"
-    """An attempt failed with an error that is not retried, though there were attempts left."""
-    PAYLOAD = "payload"
-    """Its payload does not decode or could not be migrated, or its result or children cannot be stored."""
-    UNKNOWN_TYPE = "unknownType"
-    """No handler was registered for its type."""
-    INTERRUPTED = "interrupted"
-    """Its process ended during its last attempt, or too often."""
-    EXPIRED = "expired"
-    """It had not started by its expiry time."""
-    DEPENDENCY = "dependency"
-    """A child did not complete, or a dependency did not and the policy is `fail`."""
 
 
 @attrs.frozen

@@ -31,7 +31,6 @@ import durable_queue
 from durable_queue._core import scheduling
 from durable_queue._core.failures import failure_of
 from durable_queue._core.operations import purgeable
-from durable_queue._engine.client.outcome_settings import OutcomeSettings
 from durable_queue._engine.client.parts import Options
 from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
@@ -76,7 +75,7 @@ from durable_queue._options.register import FIRST_VERSION
 from durable_queue._own_storage import OwnStorage
 from durable_queue._queue_base import QueueBase
 from durable_queue._queue_base import engine_of as engine_of
-from durable_queue._states import Consumer
+from durable_queue._states import Consumer, DeadReason
 from durable_queue._states import DrainResult as DrainResult
 from durable_queue._states import RunState as RunState
 from durable_queue._util.checks import (
@@ -103,7 +102,6 @@ from durable_queue.errors import (
 from durable_queue.functions import TaskFunction
 from durable_queue.gates import ManualGate
 from durable_queue.graph import TaskGraph, graph_nodes
-from durable_queue.letters import DeadLetter, DeadReason, ReplayResult
 from durable_queue.retry import RetryPolicy
 from durable_queue.schedules import Schedule, ScheduleRule
 from durable_queue.serialization import Task
@@ -314,7 +312,8 @@ class DurableQueue(QueueBase):
             clock=clock,
             pacer=pacer,
             hooks=Hooks(checked_middleware(middleware), capture),
-            settings=OutcomeSettings(failure_history, random_fraction),
+            failure_history=failure_history,
+            random_fraction=random_fraction,
             encryption=encryption,
             converter=converter,
             id_generator=id_generator,
@@ -1255,7 +1254,7 @@ class DurableQueue(QueueBase):
 
     async def replay(
         self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
-    ) -> ReplayResult:
+    ) -> durable_queue.ReplayResult:
         """Retry all dead letters that have one reason, or retry one task.
 
         As with `retry`, a task keeps its id and its keys. An effect that was recorded under its `idempotency_key` is
@@ -1287,9 +1286,9 @@ class DurableQueue(QueueBase):
         check_choice(task_id, reason, "reason")
         if reason is not None:
             check_kind(reason, DeadReason, "reason", "a DeadReason")
-            return await self._call(Replay(reason, bool(dependents), ReplayResult()))
+            return await self._call(Replay(reason, bool(dependents), durable_queue.ReplayResult()))
         await self.retry(task_id or "", dependents=dependents)
-        return ReplayResult(replayed=1)
+        return durable_queue.ReplayResult(replayed=1)
 
     async def hold(
         self, task_id: str | None = None, *, group: str | None = None, interrupt: bool = False
@@ -1690,8 +1689,12 @@ class DurableQueue(QueueBase):
         return await self._engine.writer.read(self._engine.storage.get_groups(limit, start))
 
     async def dead_letters(
-        self, *, limit: int = 100, after: DeadLetter | None = None, reason: DeadReason | None = None
-    ) -> list[DeadLetter]:
+        self,
+        *,
+        limit: int = 100,
+        after: durable_queue.DeadLetter | None = None,
+        reason: DeadReason | None = None,
+    ) -> list[durable_queue.DeadLetter]:
         """Return the failed and expired tasks, each with the reason, oldest first.
 
         Args:
@@ -1706,11 +1709,13 @@ class DurableQueue(QueueBase):
             CorruptRecordError: one of the records cannot be read.
             ValueError: `limit` is below 1.
         """
+        from durable_queue._engine.methods.dead_letters import dead_letters
+
         check_count(limit, "limit", at_least=1)
-        check_kind(after, DeadLetter, "after", "a DeadLetter")
+        check_kind(after, durable_queue.DeadLetter, "after", "a DeadLetter")
         check_kind(reason, DeadReason, "reason", "a DeadReason")
         self._engine.binding.bind()
-        return await self._engine.queries.dead_letters(limit, after, reason)
+        return await dead_letters(self._engine.queries, limit, after, reason)
 
     async def progress(self) -> dict[str, durable_queue.ProgressReport]:
         """Return the latest progress reports of the running tasks, by id. It works from any process."""
@@ -1743,12 +1748,10 @@ class DurableQueue(QueueBase):
         This also works while the storage fails, and the counts of tasks are then None. SQLite takes about 0.2 s to
         count a million unfinished tasks, and other calls wait meanwhile.
         """
-        from durable_queue._engine.methods.questions import Health
+        from durable_queue._engine.methods.health import Health, whole_health
 
         self._engine.binding.bind()
-        return await self._engine.queries.whole_health(
-            await self._engine.dispatcher.ask(Health()), self._engine.own_health
-        )
+        return await whole_health(self._engine, await self._engine.dispatcher.ask(Health()))
 
     async def explain(self, task_id: str) -> durable_queue.Explanation:
         """Return why a task is not running, or how it ended.
@@ -1766,8 +1769,7 @@ class DurableQueue(QueueBase):
             CorruptRecordError: the record cannot be read.
         """
         from durable_queue._core.explaining import explain
-        from durable_queue._engine.methods.questions import Explain
-        from durable_queue._engine.methods.situation import explain_with
+        from durable_queue._engine.methods.situation import Explain, explain_with
 
         check_name(task_id, "task_id")
         self._engine.binding.bind()
@@ -1787,8 +1789,7 @@ class DurableQueue(QueueBase):
             sentence, which does not name the group.
         """
         from durable_queue._core.explaining import explain_group
-        from durable_queue._engine.methods.questions import ExplainGroup
-        from durable_queue._engine.methods.situation import explain_with
+        from durable_queue._engine.methods.situation import ExplainGroup, explain_with
 
         check_name(group, "group")
         self._engine.binding.bind()

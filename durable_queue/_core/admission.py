@@ -21,7 +21,6 @@ from durable_queue._core.dependencies import (
 )
 from durable_queue._core.keys import Access, as_successor, find_holder, will_do_the_work, with_marked_edges
 from durable_queue._core.ordering import NO_ORDER, is_in_line, last_member, placed_after
-from durable_queue._core.reviving import Need, revive, revive_as, revive_for
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.turns import NO_TURN, Turn, with_turns
@@ -303,6 +302,8 @@ class _Admission:
 
     async def revive_asked_for(self, idle: Collection[str], spawner: StoredTask | None) -> None:
         """Revive the stored tasks that the caller returns, enqueues or spawns."""
+        from durable_queue._core.reviving import Need, revive, revive_as  # noqa: PLC0415 - only a consumer revives
+
         id_of = self.id_of
         if returned := [id_of[name] for name in self._outputs if id_of[name] in idle]:
             await revive(self._tx, returned, Need(is_held=spawner is not None and spawner.held))
@@ -315,6 +316,8 @@ class _Admission:
 
     async def revive_inputs(self, idle: Collection[str]) -> None:
         """Revive the stored tasks whose outputs new tasks take, and evaluate these new tasks again."""
+        from durable_queue._core.reviving import revive_for  # noqa: PLC0415 - as above
+
         tx = self._tx
         takers = [
             draft.record.id

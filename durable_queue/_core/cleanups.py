@@ -16,8 +16,8 @@ from durable_queue._core.operations import REOPENABLE
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._core.trees import walk
 from durable_queue._core.waits import Ahead, Wait
+from durable_queue._states import DeadReason
 from durable_queue.clock import EPOCH
-from durable_queue.letters import DeadReason
 from durable_queue.retry import ENDLESS
 from durable_queue.storage._ordering import ReadyKey, is_eligible, is_expired, ready_key
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus

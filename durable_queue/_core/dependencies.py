@@ -18,8 +18,8 @@ from durable_queue._core.outputs import complete_parent, needed_outputs
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
 from durable_queue._core.transitions import changed
 from durable_queue._core.trees import needs, reach, stopping_below, waits_for_turn, walk
+from durable_queue._states import DeadReason
 from durable_queue.errors import CorruptRecordError, DependencyCycleError
-from durable_queue.letters import DeadReason
 from durable_queue.storage._ordering import indexed_key, is_expired, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, DependencyFailurePolicy, StoredTask, TaskStatus, is_successor
 

@@ -61,7 +61,7 @@ _RUN_STATE_REASONS = {
 }
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, eq=False, repr=False)
 class Situation:
     """The state of the queue that affects whether a task starts.
 

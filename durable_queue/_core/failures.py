@@ -7,6 +7,7 @@ from datetime import datetime
 
 import attrs
 
+from durable_queue._states import DeadReason
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue._util.frames import drop_our_frames
@@ -21,7 +22,6 @@ from durable_queue.errors import (
     TaskParkedError,
     TaskStoppedError,
 )
-from durable_queue.letters import DeadReason
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
 _FRAMES_KEPT = 40

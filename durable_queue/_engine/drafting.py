@@ -42,7 +42,7 @@ _UUID7_MARKS = 7 << 76 | 0b10 << 62
 _UUID7_RANDOM = (2**80 - 1) & ~(0xF << 76 | 0b11 << 62)
 
 
-@attrs.define
+@attrs.define(eq=False, repr=False)
 class Node:
     """A task of one call of the queue.
 
@@ -57,10 +57,10 @@ class Node:
         inherits_group: whether its group is that of the task which it is stored for.
     """
 
-    name: str = attrs.field(repr=False)
-    task: object = attrs.field(repr=False)
-    options: dict[str, Any] = attrs.field(repr=False)
-    given: Mapping[str, Any] | None = attrs.field(default=None, repr=False)
+    name: str
+    task: object
+    options: dict[str, Any]
+    given: Mapping[str, Any] | None = None
     id: str | None = None
     parent_id: str | None = None
     is_input: bool = False

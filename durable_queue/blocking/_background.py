@@ -26,8 +26,6 @@ from datetime import datetime, timedelta
 from functools import cache
 from pathlib import Path
 
-import attrs
-
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS
 from durable_queue._engine.lifecycle.until_done import Duty
 from durable_queue._states import Consumer
@@ -200,7 +198,7 @@ class BackgroundWorker(Duty):
         """Return None once a successor has taken over, or else what has become of the command."""
         self._tried_at = self._clock.now()
         restarts = 0 if self._files.has_certain_change else self._command.suspect_restarts + 1
-        command = attrs.evolve(self._command, suspect_restarts=restarts)
+        command = self._command._replace(suspect_restarts=restarts)
         reports, give_up_at = self._state.reports(), self._clock.monotonic() + MAX_START_SECONDS
         with self._log.open() as output:
             process = command.start(self._variables, output)

@@ -14,8 +14,6 @@ from contextlib import ExitStack, contextmanager
 from datetime import timedelta
 from pathlib import Path
 
-import attrs
-
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
 from durable_queue._states import Consumer
 from durable_queue.blocking._worker_command import (
@@ -150,8 +148,8 @@ class Launch:
 
     def _start_process(self) -> subprocess.Popen[bytes]:
         # After the look at the reports: a stop request is either known to the worker, or ends our wait.
-        self._command = attrs.evolve(
-            self._command, words=with_safe_path(self._command.words), last_stop=self._state.last_stop()
+        self._command = self._command._replace(
+            words=with_safe_path(self._command.words), last_stop=self._state.last_stop()
         )
         variables = {**os.environ, _STARTED_FOR: "\n".join([*_started_for(), str(self._database)])}
         with self._log.open() as output:

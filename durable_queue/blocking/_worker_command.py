@@ -13,9 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import IO, Any, Self
-
-import attrs
+from typing import IO, Any, NamedTuple, Self
 
 from durable_queue.clock import SystemQueueClock
 
@@ -23,8 +21,7 @@ _LAUNCH = "DURABLE_QUEUE_WORKER_LAUNCH"
 """The environment variable with the `WorkerCommand` that has started this process, as JSON."""
 
 
-@attrs.frozen(kw_only=True)
-class WorkerCommand:
+class WorkerCommand(NamedTuple):
     """A worker's command, with all that the worker needs in order to start it again.
 
     Attributes:
@@ -52,7 +49,7 @@ class WorkerCommand:
         # A program that a task starts is no such worker.
         del os.environ[_LAUNCH]
         # The launcher may be another release, with more or fewer fields.
-        return cls(**{name: fields[name] for name in attrs.fields_dict(cls) if name in fields})
+        return cls(**{name: fields[name] for name in cls._fields if name in fields})
 
     @property
     def program(self) -> Path:
@@ -71,7 +68,7 @@ class WorkerCommand:
 
     def start(self, variables: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
         """Start a detached process. Its `returncode` is set when it ends."""
-        launch = attrs.asdict(self) | {"launched_at": SystemQueueClock().now().timestamp()}
+        launch = self._asdict() | {"launched_at": SystemQueueClock().now().timestamp()}
         variables = {**variables, _LAUNCH: json.dumps(launch)}
         # Otherwise a one-file build shares our unpacked folder, which is deleted when we exit.
         variables.pop("NUITKA_ONEFILE_PARENT", None)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from opentelemetry.metrics import CallbackOptions, Meter, MeterProvider, Observation, get_meter_provider
 
 from durable_queue._engine.engine import Engine
+from durable_queue._engine.methods.health import survey
 from durable_queue._util.loops import call_in, running_loop
 
 SURVEY_SECONDS = 0.5
@@ -100,7 +101,7 @@ class Load:
 
     async def _count(self) -> None:
         at, writes = self._engine.clock.now(), self.writes
-        found, _ = await self._engine.queries.survey()
+        found, _ = await survey(self._engine)
         self._counts = _Counts(found["ready"], found["oldest_ready_age"], at, writes) if found else None
 
 

@@ -83,7 +83,7 @@ class QueuePacer:
         engine = self._engine
         self._turns = Turns(self._clock, self._block.order, engine.notifier.check_conditions)
         self._quiet, self._reminder = Quiet(engine, self._turns), Reminder(engine, self._turns)
-        engine.settings.fix_jitter(self._block.draw_jitter)
+        engine.consumer.settings.fix_jitter(self._block.draw_jitter)
         engine.consumer.services.use_threads(self._threads)
         self._block.queues.append(queue)
         self._block.call_at_end(self._end_sleeps)

@@ -155,7 +155,7 @@ def _make_repeatable(queue: DurableQueue) -> SingleUseThreads:
     """Take chance out of the order of a queue's writes, and return its threads."""
     engine, threads = engine_of(queue), SingleUseThreads()
     engine.consumer.slots.fix_count(1)
-    engine.settings.fix_jitter()
+    engine.consumer.settings.fix_jitter()
     engine.consumer.services.use_threads(threads)
     return threads
 

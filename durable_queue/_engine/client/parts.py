@@ -17,7 +17,6 @@ from durable_queue._engine.client.arrivals import Arrivals
 from durable_queue._engine.client.batching import Batching
 from durable_queue._engine.client.cancelled_keys import CancelledKeys
 from durable_queue._engine.client.consumer_lock import ConsumerLockHandle
-from durable_queue._engine.client.outcome_settings import OutcomeSettings
 from durable_queue._engine.client.task_log import TaskLog
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting, encryption_layer
@@ -43,7 +42,8 @@ class Options(NamedTuple):
     clock: QueueClock
     pacer: Pacer | None
     hooks: Hooks
-    settings: OutcomeSettings
+    failure_history: int
+    random_fraction: Callable[[], float] | None
     encryption: Keys | None
     converter: cattrs.Converter | None
     id_generator: Callable[[], str] | None
@@ -74,7 +74,7 @@ class ClientParts(ABC):
 
     def __init__(self, given_storage: QueueStorage, options: Options) -> None:
         clock, hooks = options.clock, options.hooks
-        self.options, self.clock, self.hooks, self.settings = options, clock, hooks, options.settings
+        self.options, self.clock, self.hooks = options, clock, hooks
         self.pacer = pacer = options.pacer
         self.status = status = RunStatus()
         self.notifier = notifier = Notifier(clock)

@@ -21,6 +21,7 @@ from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Caller, Writer
+from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._util.checks import check_name
 from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundError
@@ -36,11 +37,18 @@ class HandOffs:
     """Turns a report into the outcome of the task that it is about."""
 
     def __init__(
-        self, parts: ClientParts, writer: Writer, slots: Slots, board: ProgressBoard, cache: Cache
+        self,
+        parts: ClientParts,
+        writer: Writer,
+        *,
+        slots: Slots,
+        board: ProgressBoard,
+        cache: Cache,
+        settings: OutcomeSettings,
     ) -> None:
         self._parts = parts
         self._writer = writer
-        self._slots, self._board, self._cache = slots, board, cache
+        self._slots, self._board, self._cache, self._settings = slots, board, cache, settings
 
     async def progress(
         self, task_id: str, fraction: float, message: str | None, reference: str | None
@@ -184,7 +192,7 @@ class HandOffs:
             return False
         if task.is_encrypted:
             raise self._parts.encrypting.error_of(task)
-        jitter, keep = self._parts.settings.draw_jitter(), self._parts.settings.keep_failures
+        jitter, keep = self._settings.draw_jitter(), self._settings.keep_failures
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )

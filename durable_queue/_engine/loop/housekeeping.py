@@ -13,7 +13,7 @@ from durable_queue._core.reviving import revive_for
 from durable_queue._core.scheduling import TaskFactory, plan_next_runs
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
-from durable_queue._engine.client.outcome_settings import OutcomeSettings
+from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.timers import HOUSEKEEPING_BATCH, Timers

@@ -8,8 +8,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable
 
-import attrs
-
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue._engine.attempts.interruptions import Interruptions
 from durable_queue._engine.attempts.local import Services
@@ -22,12 +20,12 @@ from durable_queue._engine.loop.handoffs import HandOffs
 from durable_queue._engine.loop.housekeeping import Housekeeping
 from durable_queue._engine.loop.meter import Meter
 from durable_queue._engine.loop.outages import Outages
+from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
-from durable_queue.health import QueueHealth
 
 
 class Parts(ABC):
@@ -75,16 +73,12 @@ class Parts(ABC):
         registry, limiter, notifier, faults = client.registry, client.limiter, client.notifier, client.faults
         self.options, self.clock, self.storage, self.status = options, clock, storage, status
         self.registry, self.limiter, self.notifier, self.faults = registry, limiter, notifier, faults
-        self.hooks, self.settings, self.pacer, self.log = (
-            client.hooks,
-            client.settings,
-            client.pacer,
-            client.log,
-        )
+        self.hooks, self.pacer, self.log = client.hooks, client.pacer, client.log
         self.lock, self.arrivals, self.batching = client.lock, client.arrivals, client.batching
         self.drafter, self.encrypting = client.drafter, client.encrypting
         self._wake = writer.wake
 
+        self.settings = OutcomeSettings(options.failure_history, options.random_fraction)
         self.timers = timers = Timers(storage, clock, status, self._wake_if_started)
         self.resolver: Resolver | None = None
         if options.resolve_type is not None:
@@ -122,7 +116,14 @@ class Parts(ABC):
             prepare_exit=self._prepare_exit,
             wake=self._wake,
         )
-        self.hand_offs = HandOffs(client, writer, slots, self.progress, self.services.cache)
+        self.hand_offs = HandOffs(
+            client,
+            writer,
+            slots=slots,
+            board=self.progress,
+            cache=self.services.cache,
+            settings=self.settings,
+        )
 
         # What the worker has yet to write
         self.ready = ready = ReadyIndexes(storage, clock, registry, limiter, slots)
@@ -152,23 +153,6 @@ class Parts(ABC):
         """Have this many slots from now on; safe to call from any thread."""
         self.ready.cache.resize(count)
         self.slots.fix_count(count)
-
-    def complete_health(self, health: QueueHealth) -> QueueHealth:
-        """Return the state of the client's half together with that of these parts."""
-        failures, fault = max(
-            [(self.faults.consecutive, self.faults.fault)]
-            + [(single.failures, single.fault) for single in self.failed.by_task.values()]
-        )
-        return attrs.evolve(
-            health,
-            slots_used=self.failed.slots_used,
-            slots_allowed=self.slots.count,
-            throughput=self.meter.throughput(),
-            durations=self.meter.durations(),
-            storage_failures=failures,
-            storage_fault=fault if failures else None,
-            outage=self.outages.oldest(),
-        )
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

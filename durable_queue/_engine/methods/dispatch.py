@@ -143,7 +143,7 @@ class Dispatcher:
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each running task, wherever it runs."""
-        from durable_queue._engine.methods.questions import Progress
+        from durable_queue._engine.methods.health import Progress
 
         reports = (await self.ask(Progress())).answer
         self._progress = reports or {}, Stopwatch(self._target.clock)

@@ -18,7 +18,7 @@ from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:
     from durable_queue._engine.loop.parts import Parts
-    from durable_queue.health import ProgressReport, QueueHealth
+    from durable_queue.health import ProgressReport
 
 T = TypeVar("T")
 
@@ -44,11 +44,6 @@ class Target(ClientParts):
     def latest_progress(self) -> dict[str, ProgressReport]:
         """Return the latest report about each task that runs in this queue; for any thread."""
         return consumer.progress.latest() if (consumer := self.consumer_if_made) else {}
-
-    def own_health(self) -> QueueHealth:
-        """Return the state of this queue as far as it is in memory."""
-        health = self.queries.health()
-        return consumer.complete_health(health) if (consumer := self.consumer_if_made) else health
 
 
 class Operation(Generic[T]):

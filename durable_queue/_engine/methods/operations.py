@@ -31,8 +31,9 @@ from durable_queue._core.retrying_many import Hazard
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.client.writer import Caller
 from durable_queue._engine.encrypting import Encrypting
+from durable_queue._engine.methods.health import Health, Progress
 from durable_queue._engine.methods.operation_base import Operation, Query, T, Target
-from durable_queue._engine.methods.questions import Explain, ExplainGroup, Health, Progress
+from durable_queue._engine.methods.situation import Explain, ExplainGroup
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import Request
 from durable_queue.clock import EPOCH

@@ -1,29 +1,19 @@
-"""The methods that read many tasks or describe the queue: lists, dead letters and health."""
+"""The methods that read many tasks."""
 
 from __future__ import annotations
 
 import operator
-from collections.abc import Awaitable, Callable, Collection, ItemsView, Iterable, Iterator, KeysView
-from datetime import timedelta
+from collections.abc import Awaitable, Collection, ItemsView, Iterable, Iterator, KeysView
 from typing import TYPE_CHECKING, Any, TypeAlias
 
-import attrs
-
-from durable_queue._core.failures import reason_of, status_of
-from durable_queue._core.surveying import survey_from_outside
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.methods.tree_counts import tasks_of_tree
-from durable_queue._util.storage_faults import fault_of, with_cause
-from durable_queue.letters import DeadLetter, DeadReason
-from durable_queue.storage import PAGE_SIZE, TaskFilter
+from durable_queue.storage import TaskFilter
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
-    from durable_queue._engine.methods.replies import Reply
-    from durable_queue.health import QueueHealth
-
     # Programs use the counts as a dict[TaskStatus, int], as a dict[str, int], and index them with either kind of key.
     # Only a dict[Any, int] allows all that, so these classes add that a loop over it yields statuses.
     class _OverStatuses(Iterable[TaskStatus]): ...
@@ -92,92 +82,3 @@ class Queries:
         """Return, in order, the readable records of the first ids that a query finds."""
         first = sorted(await self._writer.read(ids))[:limit]
         return sorted((await self._writer.read(self._parts.storage.get_many(first))).values(), key=order_key)
-
-    async def dead_letters(
-        self, limit: int, after: DeadLetter | None, reason: DeadReason | None
-    ) -> list[DeadLetter]:
-        """Return a page of failed and expired tasks."""
-        cursor = None if after is None else after.task
-        statuses = (TaskStatus.FAILED, TaskStatus.CANCELLED) if reason is None else (status_of(reason),)
-        found: list[DeadLetter] = []
-        for status in statuses:
-            # With a full page of the other status, later records cannot be part of the result.
-            end = found[-1].task if len(found) == limit else None
-            found += await self._dead_letters_of(status, limit, cursor, end, reason)
-            found.sort(key=lambda letter: order_key(letter.task))
-            del found[limit:]
-        return found
-
-    async def _dead_letters_of(
-        self,
-        status: TaskStatus,
-        limit: int,
-        after: StoredTask | None,
-        end: StoredTask | None,
-        reason: DeadReason | None,
-    ) -> list[DeadLetter]:
-        found: list[DeadLetter] = []
-        size = min(limit, PAGE_SIZE)
-        while len(found) < limit and (end is None or after is None or order_key(after) < order_key(end)):
-            page = await self.get_tasks(TaskFilter(frozenset({status})), limit=size, after=after)
-            for task in page:
-                why = reason_of(task)
-                if why is not None and reason in (None, why):
-                    found.append(DeadLetter(task, why))
-            if not page:
-                break
-            after = page[-1]
-            # The first page is often enough. The pages grow because finding a rare reason takes many records.
-            size = min(2 * size, PAGE_SIZE)
-        return found
-
-    def health(self) -> QueueHealth:
-        """Return the state of the queue as far as the client's half has it in memory."""
-        from durable_queue.health import QueueHealth  # noqa: PLC0415 - most programs never ask
-
-        parts, faults = self._parts, self._parts.faults
-        return QueueHealth(
-            at=parts.clock.now(),
-            run_state=parts.status.state,
-            slots_used=0,
-            slots_allowed=parts.options.first_slots,
-            throughput=0.0,
-            durations={},
-            storage_failures=faults.consecutive,
-            storage_fault=faults.fault if faults.consecutive else None,
-            recovery=parts.status.recovery,
-        )
-
-    async def whole_health(self, reply: Reply[QueueHealth], own: Callable[[], QueueHealth]) -> QueueHealth:
-        """Return the consumer's state, or else this queue's, with the counts of the storage unless it fails."""
-        counts, count_fault = await self.survey(
-            is_consumed=bool(reply.answer) or self._parts.status.is_started
-        )
-        health = attrs.evolve(reply.answer or own(), consumer=reply.consumer, **counts)
-        if reply.consumer and (why := reply.why_unanswered):
-            warning = f"this is the stored state only: {why}"
-            return attrs.evolve(
-                health, outage=reply.consumer.outage, storage_fault=reply.fault, warning=warning
-            )
-        if health.storage_failures:
-            times = "once" if health.storage_failures == 1 else f"{health.storage_failures:,} times in a row"
-            warning = with_cause(f"a call to the storage has failed {times}", health.storage_fault)
-            return attrs.evolve(health, warning=warning)
-        if fault := count_fault or reply.own_fault:
-            return attrs.evolve(
-                health, storage_fault=fault, warning=with_cause("the storage cannot be read", fault)
-            )
-        return health
-
-    async def survey(self, *, is_consumed: bool = True) -> tuple[dict[str, Any], str | None]:
-        """Return the fields of `QueueHealth` that come from the storage; or none of them, and the fault."""
-        now = self._parts.clock.now()
-        try:
-            storage = self._parts.storage
-            found = attrs.asdict(
-                await (storage.survey(now) if is_consumed else survey_from_outside(storage, now))
-            )
-            since, _ = found.pop("ready_since"), found.pop("running")
-            return {**found, "oldest_ready_age": since and max(timedelta(0), now - since)}, None
-        except Exception as error:  # noqa: BLE001 - any error of an adapter is a fault of the storage
-            return {}, fault_of(error)

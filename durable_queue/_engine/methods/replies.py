@@ -12,7 +12,7 @@ from durable_queue._util.storage_faults import describe_failed_write, with_cause
 T = TypeVar("T")
 
 
-@attrs.frozen(kw_only=True)
+@attrs.frozen(kw_only=True, eq=False, repr=False)
 class Reply(Generic[T]):
     """The result of `Dispatcher.ask`.
 

@@ -1,5 +1,7 @@
 """Explains a task or a group with what this queue has in memory; the rules are in `_core/explaining.py`."""
 
+# ruff: noqa: ARG002 - the operations share one signature
+
 from __future__ import annotations
 
 import math
@@ -10,6 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import attrs
 
+from durable_queue._core import explaining
 from durable_queue._core.explaining import Situation, unanswered
 from durable_queue._core.failures import parked_failure
 from durable_queue._core.labels import with_short
@@ -19,9 +22,10 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._core.waiting_lines import WaitingLines
 from durable_queue._engine.client.parts import ClientParts
+from durable_queue._engine.client.writer import Caller
 from durable_queue._engine.limits.limiter import Obstacle
 from durable_queue._engine.limits.rates import limit_key_of, microseconds
-from durable_queue._engine.methods.operation_base import Target
+from durable_queue._engine.methods.operation_base import Query, Target
 from durable_queue._engine.methods.replies import Reply
 from durable_queue._engine.storage_faults import MAX_WRITE_FAILURES
 from durable_queue._states import RunState
@@ -33,6 +37,28 @@ if TYPE_CHECKING:
     from durable_queue._engine.loop.parts import Parts
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
+
+
+@attrs.define(repr=False, eq=False)
+class Explain(Query[Explanation]):
+    name, answer_type = "explain", Explanation
+    has_contents = True
+
+    task_id: str
+
+    async def run(self, target: Target, caller: Caller) -> Explanation:
+        return await explain_here(target, explaining.explain, self.task_id)
+
+
+@attrs.define(repr=False, eq=False)
+class ExplainGroup(Query[GroupExplanation]):
+    name, answer_type = "explain_group", GroupExplanation
+    has_contents = True
+
+    group: str
+
+    async def run(self, target: Target, caller: Caller) -> GroupExplanation:
+        return await explain_here(target, explaining.explain_group, self.group)
 
 
 async def explain_with(
