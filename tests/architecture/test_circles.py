@@ -10,11 +10,7 @@ from tests.architecture.sources import MODULES, imports
 
 pytestmark = pytest.mark.slow
 
-EXCEPTIONS = {
-    ("durable_queue.errors", "durable_queue.tasks"),  # one annotation
-    # It compares an annotation with `TaskContext` only after it has found a class of that name.
-    ("durable_queue.functions", "durable_queue._engine.attempts.context"),
-}
+EXCEPTIONS = {("durable_queue.errors", "durable_queue.tasks")}  # one annotation
 
 HOMES = {
     name: f"durable_queue.{module}"

@@ -14,6 +14,7 @@ from durable_queue import (
 )
 from durable_queue._core.admission import Draft, admit
 from durable_queue._core.transitions import PENDING
+from durable_queue._engine.events.subscribers import events_of
 from durable_queue.storage._ordering import dependencies_first
 from tests.core.world import FAIL, NOW, RUN, World, new_transaction, record
 
@@ -32,7 +33,7 @@ def submit(world, *drafts):
     before = set(world.stored)
     world.write(tx)
     new = {task_id: task for task_id, task in world.stored.items() if task_id not in before}
-    return ids, new, tx.events()
+    return ids, new, events_of(tx)
 
 
 def refused(kind, *drafts):
@@ -40,7 +41,7 @@ def refused(kind, *drafts):
     tx = new_transaction()
     with pytest.raises(kind) as caught:
         World().run(admit(tx, drafts, created_at=NOW), tx)
-    assert (tx.records, tx.events()) == ({}, [])
+    assert (tx.records, events_of(tx)) == ({}, [])
     return caught.value
 
 

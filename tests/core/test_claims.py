@@ -11,6 +11,7 @@ from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired, evaluate_waiting, settle
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.recovery import review
+from durable_queue._engine.events.subscribers import events_of
 from durable_queue.outcomes import Completed, Failed
 from durable_queue.storage._boundary import StorageBoundary
 from tests.core.world import EARLIER, NOW, RUN, World, new_transaction, record
@@ -62,7 +63,7 @@ def test_what_the_step_made_ready_takes_its_place_in_the_order():
     )
     tx = new_transaction()
     assert decide(world, tx, ended(A), slots=3) == ["high", "middle", "b"]
-    starts = [event.task_id for event in tx.events() if isinstance(event, TaskStarted)]
+    starts = [event.task_id for event in events_of(tx) if isinstance(event, TaskStarted)]
     assert starts == ["high", "middle", "b"]
 
 
@@ -81,7 +82,7 @@ def test_two_parents_that_finish_in_one_step_release_their_join_once():
     parents = [record(name, status=RUNNING, attempts=1) for name in "ab"]
     world, tx = World(*parents, record("join", "a", "b")), new_transaction()
     assert decide(world, tx, *map(ended, parents)) == ["join"]
-    assert [event.task_id for event in tx.events()] == ["a", "b", "join"]
+    assert [event.task_id for event in events_of(tx)] == ["a", "b", "join"]
 
 
 def test_a_dependency_that_ended_earlier_in_the_step_counts_for_a_join():

@@ -17,6 +17,7 @@ from durable_queue import (
     TaskStatus,
 )
 from durable_queue._core.concluding import conclude
+from durable_queue._engine.events.subscribers import events_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.outcomes import Completed, Failed, HandedOff, Interrupted, Requeued
 from tests.core.world import EARLIER, NOW, new_transaction, record
@@ -37,7 +38,7 @@ def after(task, outcome):
     concluded = conclude(tx, task, outcome, at=NOW)
     assert tx.records == {"t": concluded}
     assert concluded.updated_at == NOW
-    return concluded, tx.events()
+    return concluded, events_of(tx)
 
 
 @pytest.mark.parametrize(
@@ -167,4 +168,4 @@ def test_an_outcome_of_a_task_that_is_not_running_changes_nothing(status):
         tx = new_transaction()
         with pytest.raises(TaskStateError):
             conclude(tx, record("t", "dep", status=status), outcome, at=NOW)
-        assert (tx.records, tx.events()) == ({}, [])
+        assert (tx.records, events_of(tx)) == ({}, [])

@@ -16,6 +16,7 @@ from durable_queue._core import dependencies, transitions
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.events.subscribers import events_of
 from durable_queue.outcomes import Completed, Failed
 from durable_queue.storage._boundary import StorageBoundary
 from tests.core.world import CANCEL, NOW, POLICIES, World, expected_status, new_transaction, record, stranded
@@ -143,7 +144,7 @@ def check_cause(task, stored, ended):
 def check_events(tx, before, stored, ends):
     """S4.8: one event for each end and no more, each after that of the task that it was settled by."""
     announced = []
-    for event in tx.events():
+    for event in events_of(tx):
         name = event.task_id
         status = stored[name].status
         assert {TaskStatus.CANCELLED: TaskCancelled, TaskStatus.FAILED: TaskFailed}.get(

@@ -6,8 +6,8 @@ from importlib.util import find_spec
 
 import pytest
 
-from durable_queue import BlockingQueue, QueueStateError, TaskContext, run, task
-from durable_queue._core import transaction
+from durable_queue import BlockingQueue, QueueStateError, TaskContext, TaskStarted, run, task
+from durable_queue._engine.events import subscribers
 from durable_queue.script import _session as session
 from durable_queue.script._internals import Internals
 from durable_queue_sqlite import SqliteQueueStorage, _connection
@@ -62,6 +62,7 @@ def test_a_script_that_succeeds_loads_nothing_for_operators_or_for_resuming():
         "durable_queue._engine.methods.operations",
         "durable_queue.script._resuming",
         "durable_queue.adaptive",
+        "durable_queue.events",
         "durable_queue.explanations",
         "durable_queue.limits",
         "durable_queue.memory",
@@ -185,12 +186,13 @@ def test_a_task_of_an_application_is_kept_although_the_run_waits_for_its_output(
 
 
 def test_events_that_nobody_wants_are_not_made(monkeypatch):
-    made, event = [], transaction._event
-    monkeypatch.setattr(transaction, "_event", lambda kind, *rest: made.append(kind) or event(kind, *rest))
+    made, event = [], subscribers._event
+    monkeypatch.setattr(subscribers, "_event", lambda kind, *rest: made.append(kind) or event(kind, *rest))
 
-    run(each.bind(WORDS), "run.db", progress=False)
+    with BlockingQueue("queue.db", tasks=[upper]) as queue, queue.subscribe(TaskStarted):
+        queue.result(queue.enqueue(upper.bind("a")))
 
-    assert made == []
+    assert made == ["started"]
 
 
 def test_the_loop_of_a_script_commits_without_the_storage_s_thread(monkeypatch):

@@ -59,12 +59,11 @@ class Subscribers:
                 subscription.end()
 
     def publish(self, tx: Transaction) -> None:
-        """Deliver the events of a stored transaction, in causal order."""
+        """Deliver the events of a stored transaction."""
         # Copied first, because the garbage collector may remove a subscription at any time.
-        wanted = sum(list(self._subscriptions.values()), ())
-        for _, task, kind, duration in tx.journal if wanted else ():
-            if kind is not None and task is not None and issubclass(_CLASSES[kind], wanted):
-                self._emit(_event(kind, task, duration, tx.now))
+        if wanted := sum(list(self._subscriptions.values()), ()):
+            for event in events_of(tx, wanted):
+                self._emit(event)
 
     def announce(self, changes: ExternalChanges) -> None:
         """Deliver `TaskEnqueued` for the tasks that others have stored."""
@@ -96,6 +95,15 @@ class Subscribers:
 
     def _forget(self, reference: weakref.ref[Subscription]) -> None:
         self._subscriptions.pop(reference, None)
+
+
+def events_of(tx: Transaction, wanted: tuple[type[QueueEvent], ...] = (QueueEvent,)) -> list[QueueEvent]:
+    """Return a transaction's events of some classes, in causal order."""
+    return [
+        _event(kind, task, duration, tx.now)
+        for _, task, kind, duration in tx.journal
+        if kind is not None and task is not None and issubclass(_CLASSES[kind], wanted)
+    ]
 
 
 def _event(kind: EventKind, task: StoredTask, duration: timedelta | None, now: datetime) -> QueueEvent:

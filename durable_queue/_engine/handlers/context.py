@@ -27,7 +27,7 @@ from durable_queue.serialization import Task
 from durable_queue.tasks import DependencyFailurePolicy, StoredTask, TaskStatus, effect_key
 
 if TYPE_CHECKING:
-    from durable_queue._engine.attempts.program import Program
+    from durable_queue._engine.handlers.program import Program
 
 T = TypeVar("T")
 P = ParamSpec("P")
@@ -168,7 +168,7 @@ class TaskContext:
             TaskStateError: the attempt has ended.
             OSError: the program cannot be started.
         """
-        from durable_queue._engine.attempts.program import Program  # noqa: PLC0415 - most tasks start none
+        from durable_queue._engine.handlers.program import Program  # noqa: PLC0415 - most tasks start none
 
         seconds = check_delay(grace, "grace").total_seconds()
         return Program(self._backend, args, options, grace=seconds, check=check)

@@ -95,7 +95,7 @@ def test_the_end_of_the_block_takes_nothing_from_a_reader_in_another_thread(cont
 @pytest.mark.parametrize(("needs", "gets", "finishes"), [(0.1, 60, True), (60, 0, False)])
 def test_a_descendant_gets_a_moment_to_finish(queue, tmp_path, caplog, monkeypatch, needs, gets, finishes):
     """S34.1."""
-    monkeypatch.setattr("durable_queue._engine.attempts.program.DESCENDANT_SECONDS", gets)
+    monkeypatch.setattr("durable_queue._engine.handlers.program.DESCENDANT_SECONDS", gets)
 
     script = f"(sleep {needs} && echo late && touch done) &"
 
