@@ -17,7 +17,9 @@ MODULES = (
     "everyday",
     "costs",
     "scripts",
+    "short_commands",
     "throughput",
+    "flexiq",
     "latency",
     "requests",
     "steps",
@@ -63,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"Failed: {', '.join(failed)}." + (" The page is unchanged." if options.write else ""))
         return 1
     if options.write:
-        page.write(machine, tables)
+        page.write(machine, tables, options.names)
     return 0
 
 
@@ -72,15 +74,15 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(MODULES)}; all by default")
     parser.add_argument("--quick", action="store_true", help="one round, few tasks: does it run at all?")
     parser.add_argument("--folder", type=Path, help="where the files go; the checkout by default")
-    parser.add_argument("--write", action="store_true", help=f"replace all figures of {page.PATH.name}")
+    parser.add_argument("--write", action="store_true", help=f"replace the figures of {page.PATH.name}")
     parser.add_argument("--ratios", action="store_true", help="only everyday, which has the ratios to huey")
     options = parser.parse_args(arguments)
     if unknown := set(options.names) - set(MODULES):
         parser.error(f"unknown: {', '.join(sorted(unknown))}; there are {', '.join(MODULES)}")
-    if options.write and (options.names or options.quick or options.ratios):
+    if options.write and (set(options.names) - set(page.SEPARATE) or options.quick or options.ratios):
         parser.error(
             "the page shows one whole run, so --write (WRITE=1) cannot be combined with"
-            " names (ONLY=), --quick (QUICK=1) or --ratios"
+            f" --quick (QUICK=1), --ratios, or names (ONLY=) other than {' and '.join(page.SEPARATE)}"
         )
     return options
 

@@ -3,12 +3,7 @@
 from __future__ import annotations
 
 import io
-import os
 import random
-import re
-import subprocess
-import sys
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -25,6 +20,13 @@ from tests.stress.benchmarks.measuring import (
     fresh_folder,
     median,
     rounds,
+)
+from tests.stress.benchmarks.whole_process import (
+    TELL_MEMORY,
+    WITHOUT_OPTIONAL_PACKAGES,
+    Cost,
+    megabytes,
+    run_script,
 )
 
 _ROUNDS: Final = 5
@@ -125,25 +127,6 @@ files = parallel(joblib.delayed(thumbnail)(photo, photo.stat().st_mtime_ns) for 
 print(sum(file.exists() for file in files))
 """
 
-# The script tells its own peak, because `getrusage` would count the memory of the process that has started it.
-_TELL_MEMORY: Final = """
-import sys
-with open("/proc/self/status") as status:
-    sys.stderr.write(status.read())
-"""
-
-# huey and joblib load these if they are installed, which a tool that does not need them would not pay for.
-_WITHOUT_OPTIONAL_PACKAGES: Final = """
-import sys
-
-class NotInstalled:
-    def find_spec(self, name, path, target=None):
-        if name in {"gevent", "numpy", "psutil", "psycopg", "redis"}:
-            raise ModuleNotFoundError(name)
-
-sys.meta_path.insert(0, NotInstalled())
-"""
-
 
 @attrs.frozen(kw_only=True)
 class _Tool:
@@ -168,14 +151,6 @@ _ADDING: Final = _Tool(
 )
 _COUNTING: Final = _Tool(ours=_COUNT, peer="joblib", theirs=_JOBLIB_COUNT)
 _SHRINKING: Final = _Tool(ours=_SHRINK + _THUMBNAILS, peer="joblib", theirs=_SHRINK + _JOBLIB_THUMBNAILS)
-
-
-@attrs.frozen
-class _Cost:
-    """The seconds that one process has taken, and the most bytes of memory that it has had."""
-
-    seconds: float
-    peak: int
 
 
 def tables(quick: bool) -> Iterator[Table]:
@@ -245,38 +220,26 @@ def _time_both(tool: _Tool, folder: Path, *, prints: str) -> tuple[float, float]
     """Run both versions of a tool in a folder, and return the seconds of ours and of the other."""
     return (
         _run(folder / "with_durable_queue.py", tool.ours, prints).seconds,
-        _run(folder / f"with_{tool.peer}.py", _WITHOUT_OPTIONAL_PACKAGES + tool.theirs, prints).seconds,
+        _run(folder / f"with_{tool.peer}.py", WITHOUT_OPTIONAL_PACKAGES + tool.theirs, prints).seconds,
     )
 
 
-def _count_twice(files: int) -> list[_Cost]:
+def _count_twice(files: int) -> list[Cost]:
     with fresh_folder() as folder:
         return [_run(folder / "count.py", _COUNT, words) for words in _texts_then_a_change(folder, files)]
 
 
-def _run(script: Path, source: str, prints: str) -> _Cost:
+def _run(script: Path, source: str, prints: str) -> Cost:
     """Write a script and run it in its folder.
 
     Raises:
         RuntimeError: it has failed, or has printed something else than `prints`.
     """
-    script.write_text(source + _TELL_MEMORY, "utf-8")
-    # An installed library is compiled once, and not by every process.
-    environment = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
-    command = [sys.executable, script.name]
-    # Otherwise the first commit would wait for the files that were written before the script began.
-    os.sync()
-    began = time.perf_counter()
-    ended = subprocess.run(
-        command, cwd=script.parent, env=environment, capture_output=True, text=True, check=False
-    )
-    taken = time.perf_counter() - began
-    if ended.returncode:
-        raise RuntimeError(f"{script.name} has failed:\n{ended.stderr}")
-    if ended.stdout.strip() != prints:
-        raise RuntimeError(f"{script.name} has printed {ended.stdout.strip()!r} instead of {prints!r}")
-    [kilobytes] = re.findall(r"VmHWM:\s*(\d+)", ended.stderr)
-    return _Cost(taken, int(kilobytes) * 1024)
+    script.write_text(source + TELL_MEMORY, "utf-8")
+    cost, printed = run_script(script)
+    if printed != prints:
+        raise RuntimeError(f"{script.name} has printed {printed!r} instead of {prints!r}")
+    return cost
 
 
 def _row(measure: str, tool: _Tool, bound: float, pairs: tuple[tuple[float, float], ...]) -> Row:
@@ -296,7 +259,7 @@ def _rows_of_growth(files: int, times: int) -> Iterator[Row]:
     for run, name in enumerate(
         [f"count the words of {10 * files:,} files", "the same again after one change"]
     ):
-        for measure, field, show in (name, "seconds", duration), (f"{name}: peak memory", "peak", _megabytes):
+        for measure, field, show in (name, "seconds", duration), (f"{name}: peak memory", "peak", megabytes):
             few, many = ([getattr(one[run], field) for one in costs[size]] for size in ("few", "many"))
             yield at_most(
                 11,
@@ -307,7 +270,3 @@ def _rows_of_growth(files: int, times: int) -> Iterator[Row]:
                 ratio=median([one / other for one, other in zip(many, few, strict=True)]),
                 section="scripts",
             )
-
-
-def _megabytes(size: float, /) -> str:
-    return f"{size / 1e6:.0f} MB"

@@ -1,4 +1,4 @@
-"""The page about speed shows one whole run."""
+"""The page about speed shows one whole run, apart from the tables that name their own machine."""
 
 import re
 import shutil
@@ -44,15 +44,26 @@ def test_a_run_replaces_every_figure(monkeypatch):
 
     machine, *tables = re.findall(r"<!-- measured: \w+ -->(.*?)<!-- end of", text(), re.DOTALL)
     assert "an abacus" in machine
-    assert sorted(row for table in tables for row in table.strip().splitlines()[2:]) == sorted(
+    assert sorted(row for table in tables for row in re.findall(r"\|.*", table)[2:]) == sorted(
         f"| row of {section} | 1 s |" for section in page.SECTIONS
     )
 
 
-@pytest.mark.parametrize("part", ["latency", "--quick", "--ratios"])
+@pytest.mark.parametrize("name", page.SEPARATE)
+def test_a_separate_table_is_written_alone_with_its_machine(name, before):
+    assert command.main([name, "--write"]) == 0
+
+    block = re.compile(rf"<!-- measured: {name} -->.*<!-- end of {name} -->", re.DOTALL)
+    [written] = block.findall(text())
+    assert f"| row of {name} | 1 s |" in written
+    assert "an abacus" in written
+    assert block.sub("", text()) == block.sub("", before)
+
+
+@pytest.mark.parametrize("part", ["latency", "--quick", "--ratios", "flexiq latency", "flexiq --quick"])
 def test_a_part_of_a_run_is_not_written(part, capsys):
     with pytest.raises(SystemExit):
-        command.main([part, "--write"])
+        command.main([*part.split(), "--write"])
 
     assert "one whole run" in capsys.readouterr().err
 
@@ -92,7 +103,8 @@ def test_the_page_names_the_versions_of_the_other_queues():
     assert [pin for pin in pins if " ".join(pin) not in text().lower()] == []
 
 
-def test_contributing_names_the_modules():
+def test_contributing_or_the_page_names_each_module():
     contributing = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
 
-    assert [name for name in command.MODULES if f"`{name}`" not in contributing] == []
+    unnamed = [name for name in command.MODULES if f"`{name}`" not in contributing]
+    assert [name for name in unnamed if f"`make bench ONLY={name}`" not in text()] == []
