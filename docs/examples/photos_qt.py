@@ -3,11 +3,15 @@
 import gc
 import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from PIL import Image
 from PySide6 import QtCore, QtWidgets
 
-from durable_queue import BlockingQueue, DurableQueue, task
+from durable_queue import task
+
+if TYPE_CHECKING:
+    from durable_queue import BlockingQueue, DurableQueue
 
 
 @task(cache=True)
@@ -26,7 +30,7 @@ def album(folder: Path) -> list[Path | None]:
     return [thumbnail.bind(photo).options(name=photo.name).output_or(None) for photo in photos]
 
 
-async def read(queue: DurableQueue, job: str) -> tuple[bool, str, int, list[str]]:
+async def read(queue: "DurableQueue", job: str) -> tuple[bool, str, int, list[str]]:
     counts = await queue.counts(tree=job)  # includes the job itself
     done, total = counts["completed"] + counts["failed"], sum(counts.values())
     ended = done + counts["cancelled"] == total
@@ -37,9 +41,9 @@ async def read(queue: DurableQueue, job: str) -> tuple[bool, str, int, list[str]
 
 
 class Window(QtWidgets.QWidget):
-    def __init__(self, queue: BlockingQueue, folder: Path) -> None:
+    def __init__(self, folder: Path) -> None:
         super().__init__()
-        self.queue, self.folder = queue, folder
+        self.folder = folder
         self.setWindowTitle("Thumbnails")
         self.resize(640, 320)
         self.status = QtWidgets.QLabel(str(folder))
@@ -50,6 +54,7 @@ class Window(QtWidgets.QWidget):
         self.list.setEditTriggers(QtWidgets.QListView.EditTrigger.NoEditTriggers)
         self.start_button = QtWidgets.QPushButton("Start")
         self.start_button.clicked.connect(self.start)
+        self.start_button.setEnabled(False)
         self.cancel_button = QtWidgets.QPushButton("Cancel")
         self.cancel_button.clicked.connect(self.cancel)
         self.cancel_button.setEnabled(False)
@@ -59,7 +64,11 @@ class Window(QtWidgets.QWidget):
 
         self.timer = QtCore.QTimer(self, interval=500)
         self.timer.timeout.connect(self.refresh)
-        if jobs := queue.get_tasks(type=album, group=str(folder), newest_first=True, limit=1):
+
+    def use(self, queue: "BlockingQueue") -> None:
+        self.queue = queue
+        self.start_button.setEnabled(True)
+        if jobs := queue.get_tasks(type=album, group=str(self.folder), newest_first=True, limit=1):
             self.follow(jobs[0].id)
 
     def start(self) -> None:
@@ -93,9 +102,13 @@ def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
     app = QtWidgets.QApplication()
+    window = Window(Path(sys.argv[1]).resolve())
+    window.show()
+    app.processEvents()  # draws the window
+    from durable_queue import BlockingQueue  # noqa: PLC0415 - the window comes first
+
     with BlockingQueue("photos.db", tasks=[thumbnail, album], max_concurrent_tasks=4, stop_grace=2) as queue:
-        window = Window(queue, Path(sys.argv[1]).resolve())
-        window.show()
+        window.use(queue)
         gc.freeze()  # shortens garbage collections, which pause the window
         app.exec()
 

@@ -180,8 +180,11 @@ class Engine(Target):
 
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks."""
-        if self._consumer is not None or self.status.is_starting:
-            return await self.consumer.lifecycle.stop(grace)
+        if self._consumer is None and self.status.is_starting:
+            self.binding.bind()
+            await self.notifier.until(lambda: self._consumer is not None or not self.status.is_starting)
+        if self._consumer is not None:
+            return await self._consumer.lifecycle.stop(grace)
         if not self.writer.is_idle:
             self.binding.bind()
         self.reminder.cancel()

@@ -25,8 +25,9 @@ def open_slowly(photo):
 
 
 class DrivenWindow(photos_qt.Window):
-    def __init__(self, *arguments):
-        super().__init__(*arguments)
+    def use(self, queue):
+        assert self.isVisible()
+        super().use(queue)
         self.timer.setInterval(10)
         self.buttons = {button.text(): button for button in self.findChildren(QtWidgets.QPushButton)}
         self.commands = QtCore.QTimer(self)

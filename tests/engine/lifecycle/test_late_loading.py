@@ -1,0 +1,191 @@
+"""A process that lives on loads the rest of the library in time, and nobody notices that."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.architecture.sources import ROOT
+from tests.helpers.platforms import needs_posix
+
+pytestmark = pytest.mark.slow
+
+PRELUDE = '''
+import asyncio, os, shutil, sys, threading, time, warnings
+import durable_queue
+from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, _loading, task
+
+CONSUMER = "durable_queue._engine.consumer"
+
+@task
+def double(number: int) -> int:
+    return 2 * number
+
+def until_loaded():
+    """The time is real, and so is the delay unless a test has changed it."""
+    deadline = time.monotonic() + 60
+    while not _loading.is_rest_loaded():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+class Obstacle:
+    """Holds up the import of the consumer's loop until `go_on` is set."""
+
+    def __init__(self):
+        self.is_reached, self.go_on = threading.Event(), threading.Event()
+        sys.meta_path.insert(0, self)
+
+    def find_spec(self, name, *_):
+        if name == "durable_queue._engine.loop.slots":
+            self.is_reached.set()
+            assert self.go_on.wait(60)
+'''
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def printed_by(program, path=ROOT):
+    done = subprocess.run(
+        [sys.executable, "-W", "error", "-c", PRELUDE + program],
+        env=os.environ | {"PYTHONPATH": str(path)},
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=120,
+    )
+    assert (done.returncode, done.stderr) == (0, "")
+    return done.stdout.split()
+
+
+@pytest.fixture
+def installation(tmp_path):
+    for package in ("durable_queue", "durable_queue_sqlite"):
+        shutil.copytree(ROOT / package, tmp_path / "installed" / package)
+    return tmp_path / "installed"
+
+
+@pytest.mark.parametrize(
+    "wait", ["until_loaded()", "queue.start(); queue.stop()"], ids=["after some seconds", "after a start"]
+)
+def test_a_queue_outlives_its_installation(installation, wait):
+    """S13.26."""
+    program = f"""
+queue = BlockingQueue("tasks.db", tasks=[double], start=False)
+{wait}
+assert durable_queue.__file__.startswith({str(installation)!r})
+shutil.rmtree({str(installation)!r})
+with queue, queue.subscribe() as events:
+    first, second = (queue.enqueue(double.bind(n), deduplication_key=str(n), replace=True) for n in (1, 2))
+    print(queue.explain(first).task_id == first, queue.cancel(first), queue.health().ready, queue.dead_letters())
+    queue.start()
+    print(queue.result(second), type(events.get()).__name__)
+"""
+    assert printed_by(program, installation) == ["True", "True", "1", "[]", "4", "TaskEnqueued"]
+
+
+def test_the_waiting_thread_is_not_seen_and_delays_no_exit():
+    """S13.26: the program would otherwise take an hour."""
+    program = """
+_loading.DELAY = 3600
+DurableQueue(MemoryQueueStorage(), start=False)
+print(threading.active_count(), CONSUMER in sys.modules)
+"""
+    assert printed_by(program) == ["1", "False"]
+
+
+def test_a_fake_clock_gets_no_timer_and_no_thread():
+    """S13.26."""
+    program = """
+import _thread
+clock = durable_queue.FakeQueueClock()
+DurableQueue(MemoryQueueStorage(), clock=clock, start=False)
+print(CONSUMER in sys.modules, clock.next_timer_at(), _thread._count())
+"""
+    assert printed_by(program) == ["True", "None", "0"]
+
+
+def test_the_loop_goes_on_during_the_first_start_and_a_stop_waits_for_that_start():
+    """S13.26."""
+    program = """
+async def main():
+    obstacle, queue = Obstacle(), DurableQueue(MemoryQueueStorage())
+    starting = asyncio.create_task(queue.start())
+    await asyncio.to_thread(obstacle.is_reached.wait)
+    stopping = asyncio.create_task(queue.stop())
+    await asyncio.sleep(0)
+    print(starting.done(), stopping.done())
+    obstacle.go_on.set()
+    await asyncio.gather(starting, stopping)
+    print(queue.run_state.value)
+
+asyncio.run(main())
+"""
+    assert printed_by(program) == ["False", "False", "idle"]
+
+
+def test_a_start_raises_the_error_of_a_missing_module_and_can_be_repeated():
+    program = """
+async def main():
+    queue, sys.modules[CONSUMER] = DurableQueue(MemoryQueueStorage()), None
+    try:
+        await queue.start()
+    except ImportError as error:
+        print(error.name == CONSUMER)
+    del sys.modules[CONSUMER]
+    async with queue:
+        print(queue.run_state.value)
+
+asyncio.run(main())
+"""
+    assert printed_by(program) == ["True", "running"]
+
+
+@needs_posix
+def test_a_fork_does_not_wait_or_warn_and_both_processes_load_the_rest():
+    """S13.26: Python warns at a fork if the process has a second thread."""
+    program = """
+DurableQueue(MemoryQueueStorage(), start=False)
+with warnings.catch_warnings(record=True, action="always") as warned:
+    child = os.fork()
+was_loaded = CONSUMER in sys.modules
+until_loaded()
+if child == 0:
+    os._exit(7)
+print(was_loaded, len(warned), os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+    assert printed_by(program) == ["False", "0", "7"]
+
+
+@needs_posix
+def test_a_child_that_is_forked_in_the_middle_of_the_loading_can_run_tasks():
+    """S13.26."""
+    program = """
+obstacle, _loading.DELAY = Obstacle(), 0
+DurableQueue(MemoryQueueStorage(), start=False)
+obstacle.is_reached.wait()
+# This is called before the library's own preparation for the fork.
+os.register_at_fork(before=obstacle.go_on.set)
+if os.fork() == 0:
+    import signal; signal.alarm(30)
+    with BlockingQueue("tasks.db", tasks=[double]) as queue:
+        number = queue.result(queue.enqueue(double.bind(4)))
+    os._exit(number)
+print(os.waitstatus_to_exitcode(os.wait()[1]))
+"""
+    assert printed_by(program) == ["8"]
+
+
+def test_a_mock_of_popen_during_the_first_start_is_not_kept():
+    program = """
+import subprocess
+from unittest import mock
+with mock.patch("subprocess.Popen"), BlockingQueue("tasks.db"):
+    pass
+print(sys.modules["durable_queue._util.subprocesses"].Popen is subprocess.Popen)
+"""
+    assert printed_by(program) == ["True"]
