@@ -43,7 +43,9 @@ def _imports() -> Iterator[None]:
     yield
     import durable_queue._engine.methods.dead_letters
     import durable_queue._engine.methods.open_requests
+    import durable_queue._engine.methods.outdated_calls
     import durable_queue._engine.methods.replacing
+    import durable_queue._engine.methods.schedules
 
     yield
     import durable_queue._engine.loop.parts

@@ -28,9 +28,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack
 import cattrs
 
 import durable_queue
-from durable_queue._core import scheduling
 from durable_queue._core.failures import failure_of
-from durable_queue._core.operations import purgeable
 from durable_queue._engine.client.parts import Options
 from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
@@ -46,7 +44,6 @@ from durable_queue._engine.methods.enqueue import (
     enqueue,
     listed_nodes,
     one_node,
-    run_factory,
 )
 from durable_queue._engine.methods.operation_base import Operation
 from durable_queue._engine.methods.queries import StatusCounts
@@ -57,7 +54,6 @@ from durable_queue._engine.methods.register import (
     with_declared_options,
 )
 from durable_queue._engine.methods.register import RunIn as RunIn
-from durable_queue._engine.methods.schedules import schedule_function
 from durable_queue._engine.methods.waits import failed_error
 from durable_queue._engine.registry.django_tasks import DjangoTask
 from durable_queue._engine.registry.migration import Migrate
@@ -767,6 +763,7 @@ class DurableQueue(QueueBase):
                 consumer has the schedule with the same times.
         """
         from durable_queue._engine.methods.operations import SetSchedule
+        from durable_queue._engine.methods.schedules import run_factory, schedule_function
 
         self._engine.begin_call()
         check_name(name, "name")
@@ -806,6 +803,8 @@ class DurableQueue(QueueBase):
         Raises:
             CorruptRecordError: the next run of a schedule cannot be read.
         """
+        from durable_queue._core import scheduling
+
         members = await self.get_tasks(status=TaskStatus.PENDING, group=scheduling.GROUP)
         listed = {rule.name: _schedule_of(run, rule) for rule, run in scheduling.next_runs(members)}
         return sorted(listed.values(), key=lambda one: (one.next_at or _NEVER, one.name))
@@ -1426,6 +1425,7 @@ class DurableQueue(QueueBase):
             ValueError: one of the statuses is that of an unfinished task.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
+        from durable_queue._core.operations import purgeable
         from durable_queue._engine.methods.operations import Purge
 
         not_after = instant_before(self._engine.clock.now(), older_than, "older_than")

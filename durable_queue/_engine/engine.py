@@ -29,7 +29,6 @@ from durable_queue._engine.handlers.elsewhere import Place
 from durable_queue._engine.handlers.middleware import check_synchronous
 from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue._engine.methods.operation_base import Target
-from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.tree_counts import TreeCounts
 from durable_queue._engine.methods.waits import Waits
@@ -59,7 +58,6 @@ class Engine(Target):
         self.tree_counts = TreeCounts(self.storage)
         self.queries = Queries(self, writer)
         self.waits = Waits(self, self._watching)
-        self.outdated_calls = OutdatedCalls(self)
         self.dispatcher = Dispatcher(self)
 
         self._register = register

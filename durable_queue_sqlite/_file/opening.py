@@ -59,7 +59,7 @@ WAL_LIMIT: Final = 64 * 1024 * 1024
 
 _URI: Final = re.compile(r"file:|sqlite3?(?:\+\w+)?:[/\\]")
 _KEYWORD: Final = r"(?:host|hostaddr|port|dbname|user|password|service|sslmode)\s*="
-_ADDRESS: Final = re.compile(rf"postgres(?:ql)?(?:\+\w+)?:[/\\]|(?:^|\s){_KEYWORD}.*\s{_KEYWORD}")
+_ADDRESS: Final = rf"postgres(?:ql)?(?:\+\w+)?:[/\\]|(?:^|\s){_KEYWORD}.*\s{_KEYWORD}"
 """Both forms of an address of PostgreSQL. A single `host=name` may well be the name of a folder."""
 
 _MOUNTS: Final = Path("/proc/self/mountinfo")
@@ -100,7 +100,8 @@ def resolve(path: str | os.PathLike[str]) -> str:
     # An earlier release made a file of such a name, which may hold tasks.
     if _URI.match(name) and not os.path.lexists(name):
         raise ValueError(_describe_uri(name))
-    if _ADDRESS.search(name) and not os.path.lexists(name):
+    # The first test saves most paths a millisecond for compiling the pattern.
+    if ("postgres" in name or "=" in name) and re.search(_ADDRESS, name) and not os.path.lexists(name):
         raise ValueError(
             "this is an address of PostgreSQL, not the path of a file; "
             "give it to durable_queue.postgres.PostgresQueueStorage"

@@ -16,6 +16,9 @@ from typing import Final
 
 from durable_queue_sqlite._file.opening import identity
 
+CHECKS_BY_STAT: Final = 8
+"""How many checks come before the first use of ``statx``. Loading ctypes takes longer than a few slower syncs."""
+
 _AT_FDCWD: Final = -100
 _STATX_INO: Final = 0x100
 _STATX: Final = struct.Struct("=32xQ96xII112x")
@@ -36,18 +39,24 @@ class Place:
         self._answer = bytearray(_STATX.size)
         self._ask: Callable[[], int] | None = None
         self._expected: tuple[int, ...] = ()
+        self._checks = 0
+
+    def _begin_to_use_statx(self) -> None:
         if sys.platform == "linux" and self.file is not None and (statx := _find_statx()):
             import ctypes  # noqa: PLC0415 - some builds lack it
 
             device, inode = self.file
             self._expected = inode, os.major(device), os.minor(device)
             answer = ctypes.byref(ctypes.c_char.from_buffer(self._answer))
-            self._ask = partial(statx, _AT_FDCWD, os.fsencode(path), 0, _STATX_INO, answer)
+            self._ask = partial(statx, _AT_FDCWD, os.fsencode(self.path), 0, _STATX_INO, answer)
 
     def has_same_file(self) -> bool:
         """Whether the path still leads to `file`."""
         if self._ask is not None and self._ask() == 0 and _STATX.unpack(self._answer) == self._expected:
             return True
+        self._checks += 1
+        if self._checks == CHECKS_BY_STAT:
+            self._begin_to_use_statx()
         # `stat` decides all other cases, because a sandbox or an old kernel may refuse `statx`.
         return identity(self.path) == self.file
 

@@ -9,31 +9,26 @@ from typing import Any
 
 from durable_queue._core.admission import Draft, admit
 from durable_queue._core.keys import Access, NeedsLockError
-from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Writer
-from durable_queue._engine.drafting import Drafter, Drafting, Node
+from durable_queue._engine.drafting import Drafting, Node
 from durable_queue._engine.methods.dropped_calls import (
     warn_if_cancelled,
     warn_if_different,
     warn_if_graph_is_edited,
 )
 from durable_queue._options.enqueue import EnqueueOptions, SharedOptions, known_options
-from durable_queue._util.checks import AUTOMATIC, check_plain
-from durable_queue.calls import Call, TaskId, declaration_of
+from durable_queue._util.checks import AUTOMATIC
+from durable_queue.calls import Call, TaskId
 from durable_queue.errors import (
     LockUnavailableError,
     QueueInUseError,
     TaskAlreadyExistsError,
-    UnknownTaskTypeError,
 )
-from durable_queue.tasks import StoredTask
 
 FIRST = f"{AUTOMATIC}1"
 """The name of the only task of `enqueue`."""
-
-_OF_SCHEDULES = frozenset({"retry_policy", "priority"})
 
 
 def one_node(task: object, options: Mapping[str, Any], allowed: type = EnqueueOptions) -> list[Node]:
@@ -155,43 +150,3 @@ async def _submit_with_lock_if_free(
     except (QueueInUseError, LockUnavailableError):
         # Only insert the new tasks. The consumer changes the stored task when it comes to that task.
         return await writer.submit(decide)
-
-
-def run_factory(drafter: Drafter, task: Any, options: dict[str, Any]) -> StoredTask | TaskFactory:
-    """Return the record that the runs of a schedule copy, or for a function what makes one for each run."""
-
-    def record_of(made: object) -> StoredTask:
-        nodes = one_node(made, options)
-        if nodes[0].options.get("in_order"):
-            raise ValueError(
-                "a scheduled call cannot have in_order; schedule a task function that spawns this call"
-            )
-        draft = next(iter(Drafting(drafter, nodes, drafter.clock.now())))
-        if draft.outputs:
-            raise ValueError(
-                "a scheduled call cannot take outputs; schedule a task function that returns this call's output"
-            )
-        if others := {name for name, value in nodes[0].options.items() if value is not None} - _OF_SCHEDULES:
-            raise ValueError(
-                f"a scheduled call cannot have the option {min(others)}, only retry_policy and priority; "
-                "schedule a task function that returns this call's output"
-            )
-        return draft.record
-
-    try:
-        return record_of(task)
-    except UnknownTaskTypeError:
-        if not callable(task) or isinstance(task, type) or declaration_of(task):
-            raise
-    check_plain(task, "the function that makes the tasks")
-    return lambda at: record_of(_made(task, at))
-
-
-def _made(make: Callable[[datetime], object], at: datetime) -> object:
-    """Call the function that makes the task of a run; it must not end more than this run, whatever it raises."""
-    try:
-        return make(at)
-    except (Exception, KeyboardInterrupt, SystemExit):
-        raise
-    except BaseException as error:
-        raise RuntimeError(f"the function that makes the tasks raised {type(error).__name__}") from error

@@ -6,18 +6,19 @@ They have a module of their own so that a script does not have to load `operatio
 from __future__ import annotations
 
 from abc import abstractmethod
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Caller, Writer
-from durable_queue._engine.methods.outdated_calls import OutdatedCalls
 from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.waits import Waits
 from durable_queue.storage import QueueStorage
 
 if TYPE_CHECKING:
     from durable_queue._engine.loop.parts import Parts
+    from durable_queue._engine.methods.outdated_calls import OutdatedCalls
     from durable_queue.health import ProgressReport
 
 T = TypeVar("T")
@@ -29,7 +30,13 @@ class Target(ClientParts):
     writer: Writer
     queries: Queries
     waits: Waits
-    outdated_calls: OutdatedCalls
+
+    @cached_property
+    def outdated_calls(self) -> OutdatedCalls:
+        """Warns of an operation that goes against a newer call."""
+        from durable_queue._engine.methods.outdated_calls import OutdatedCalls  # noqa: PLC0415 - only operations use it
+
+        return OutdatedCalls(self)
 
     @property
     @abstractmethod

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from datetime import timedelta
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from typing import Any
 
 from durable_queue._core import scheduling
 from durable_queue._core.scheduling import TaskFactory
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.drafting import Drafter, Drafting
 from durable_queue._engine.methods.dispatch import Dispatcher
+from durable_queue._engine.methods.enqueue import one_node
 from durable_queue._engine.methods.operation_base import Target
-from durable_queue.errors import QueueInUseError
+from durable_queue._util.checks import check_plain
+from durable_queue.calls import declaration_of
+from durable_queue.errors import QueueInUseError, UnknownTaskTypeError
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask
+
+_OF_SCHEDULES = frozenset({"retry_policy", "priority"})
 
 TRIES, TRY_AFTER = 20, 0.1
 """How often, and how many seconds apart, a standby looks for the schedule: both copies may have just started."""
@@ -50,3 +58,43 @@ async def schedule_function(
         f"the consumer has no schedule {rule.name!r} with these times, and this standby cannot send it a function; "
         "schedule a task, or stop the consumer before this program declares the schedule"
     )
+
+
+def run_factory(drafter: Drafter, task: Any, options: dict[str, Any]) -> StoredTask | TaskFactory:
+    """Return the record that the runs of a schedule copy, or for a function what makes one for each run."""
+
+    def record_of(made: object) -> StoredTask:
+        nodes = one_node(made, options)
+        if nodes[0].options.get("in_order"):
+            raise ValueError(
+                "a scheduled call cannot have in_order; schedule a task function that spawns this call"
+            )
+        draft = next(iter(Drafting(drafter, nodes, drafter.clock.now())))
+        if draft.outputs:
+            raise ValueError(
+                "a scheduled call cannot take outputs; schedule a task function that returns this call's output"
+            )
+        if others := {name for name, value in nodes[0].options.items() if value is not None} - _OF_SCHEDULES:
+            raise ValueError(
+                f"a scheduled call cannot have the option {min(others)}, only retry_policy and priority; "
+                "schedule a task function that returns this call's output"
+            )
+        return draft.record
+
+    try:
+        return record_of(task)
+    except UnknownTaskTypeError:
+        if not callable(task) or isinstance(task, type) or declaration_of(task):
+            raise
+    check_plain(task, "the function that makes the tasks")
+    return lambda at: record_of(_made(task, at))
+
+
+def _made(make: Callable[[datetime], object], at: datetime) -> object:
+    """Call the function that makes the task of a run; it must not end more than this run, whatever it raises."""
+    try:
+        return make(at)
+    except (Exception, KeyboardInterrupt, SystemExit):
+        raise
+    except BaseException as error:
+        raise RuntimeError(f"the function that makes the tasks raised {type(error).__name__}") from error

@@ -74,13 +74,14 @@ async def test_a_lone_insert_finds_the_first_dependent_of_a_file(storage, other,
 
 @needs_posix
 @pytest.mark.parametrize("statx", ["works", "is missing", "is refused"])
-def test_a_place_notices_another_file(path, monkeypatch, statx):
+@pytest.mark.parametrize("checks", [1, place.CHECKS_BY_STAT])
+def test_a_place_notices_another_file(path, monkeypatch, statx, checks):
     """S2.1."""
     if statx != "works":
         monkeypatch.setattr(place, "_find_statx", lambda: None if statx == "is missing" else lambda *_: -1)
     path.touch()
     watched = place.Place(str(path))
-    assert watched.has_same_file()
+    assert all(watched.has_same_file() for _ in range(checks))
     moved = path.rename(path.with_name("moved"))
     assert not watched.has_same_file()
     path.touch()
@@ -94,6 +95,8 @@ async def test_a_write_does_not_ask_for_the_times_of_the_log(storage, monkeypatc
     """S10.14: Linux would then sync the log's inode with each commit."""
     if place._find_statx() is None:
         pytest.skip("this build has no statx")
+    for number in range(place.CHECKS_BY_STAT):
+        await storage.save(task(str(number)))
     stat, asked = os.stat, []
     monkeypatch.setattr(os, "stat", lambda file, **options: asked.append(str(file)) or stat(file, **options))
 
