@@ -25,12 +25,19 @@ from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 
-# It has to see the real `Popen`, which a test may replace before it starts a queue.
-import durable_queue._util.subprocesses
-from durable_queue.clock import SystemQueueClock
+from durable_queue.clock import QueueClock, SystemQueueClock
 
 DELAY = 3.0
 """For how many real seconds a process may count as a short command."""
+
+_AT_ONCE = -math.inf
+
+_PATCHERS = ("freezegun", "gevent.monkey", "pytest", "unittest.mock")
+"""A process with one of these loads the rest at once. A module that is imported during a patch would keep the patched
+function. Under gevent, ending the thread would also let other greenlets run in the middle of a fork."""
+
+_WARNS_OF_NEW_THREAD = (3, 13) <= sys.version_info < (3, 13, 10) or (3, 14) <= sys.version_info < (3, 14, 1)
+"""Whether a fork also warns of a thread that its own hooks have begun; see issue 137109 of CPython."""
 
 
 def _imports() -> Iterator[None]:
@@ -62,7 +69,7 @@ class _Loader:
 
     Attributes:
         is_done: whether all is loaded.
-        lock: held while the thread is begun or ended, and during a fork.
+        lock: held during a fork, while the thread is begun or ended, and while another thread loads the rest.
     """
 
     def __init__(self) -> None:
@@ -73,8 +80,13 @@ class _Loader:
         self._must_end = threading.Event()
         self._ended: Future[int] | None = None
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a queue has asked for the rest, and that is not loaded yet."""
+        return not self.is_done and self._due < math.inf
+
     def load_within(self, seconds: float) -> Future[int] | None:
-        """Have the loading begin by then, and return a future of the thread's end; None if there is no thread."""
+        """Have the loading begin by then, and return a future of the thread's end; None without a thread."""
         with self.lock:
             if (due := self._clock.monotonic() + seconds) < self._due:
                 self.end()
@@ -84,7 +96,7 @@ class _Loader:
 
     def begin(self) -> None:
         """Begin the thread, if there is something to load and a time for that."""
-        if self.is_done or self._due == math.inf:
+        if not self.has_work:
             return
         self._must_end, ended = threading.Event(), Future[int]()
         ended.set_running_or_notify_cancel()
@@ -109,12 +121,17 @@ class _Loader:
 
     def _run(self, must_end: threading.Event, ended: Future[int]) -> None:
         try:
-            while (left := self._due - self._clock.monotonic()) > 0:
-                if must_end.wait(left):
-                    return
-            # The call that needs a missing module will raise the error again.
-            with suppress(Exception):
-                self.is_done = not any(must_end.is_set() for _ in _imports())
+            while not (self.is_done or must_end.is_set()):
+                if (left := self._due - self._clock.monotonic()) > 0:
+                    must_end.wait(left)
+                    continue
+                try:
+                    self.is_done = not any(must_end.is_set() for _ in _imports())
+                except Exception:  # noqa: BLE001 - the call that needs a missing module raises the error again
+                    if self._due == _AT_ONCE:
+                        return
+                    # An installer may be at work, or no descriptor may be free.
+                    self._due = self._clock.monotonic() + DELAY
         finally:
             ended.set_result(threading.get_native_id())
 
@@ -130,16 +147,17 @@ def is_rest_loaded() -> bool:
 def load_rest() -> None:
     """Load the rest in this thread."""
     if not _loader.is_done:
-        for _ in _imports():
-            pass
-        _loader.is_done = True
-        _loader.end()
+        with _loader.lock:
+            _loader.end()
+            for _ in _imports():
+                pass
+            _loader.is_done = True
 
 
-def load_rest_soon() -> None:
-    """Load the rest after `DELAY`."""
-    if "gevent.monkey" in sys.modules:
-        # The thread would be a greenlet, and ending it would let other greenlets run in the middle of a fork.
+def load_rest_soon(clock: QueueClock) -> None:
+    """Load the rest after `DELAY`, for a new queue with this clock."""
+    # A test with a fake clock should not depend on real time.
+    if clock.is_simulated or _has_patcher():
         load_rest()
     elif not _loader.is_done:
         _loader.load_within(DELAY)
@@ -147,10 +165,14 @@ def load_rest_soon() -> None:
 
 async def load_rest_aside() -> None:
     """Load the rest now, and let the event loop go on meanwhile."""
-    if (ended := _loader.load_within(0)) is not None:
+    if (ended := _loader.load_within(_AT_ONCE)) is not None:
         await asyncio.wrap_future(ended)
-    # This raises the error that the thread has met, or does what a fork has kept it from.
+    # If the thread has failed, this raises its error. If a fork has ended it early, this loads what is left.
     load_rest()
+
+
+def _has_patcher() -> bool:
+    return any(name in sys.modules for name in _PATCHERS)
 
 
 def _before_fork() -> None:
@@ -158,11 +180,23 @@ def _before_fork() -> None:
     _loader.end()
 
 
-def _after_fork() -> None:
-    _loader.begin()
-    _loader.lock.release()
+def _after_fork(*, may_begin: bool) -> None:
+    try:
+        if may_begin:
+            _loader.begin()
+        elif _loader.has_work:
+            with suppress(Exception):
+                load_rest()
+    finally:
+        _loader.lock.release()
 
 
 atexit.register(_loader.end)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)
+    os.register_at_fork(
+        before=_before_fork,
+        after_in_parent=lambda: _after_fork(may_begin=not _WARNS_OF_NEW_THREAD),
+        after_in_child=lambda: _after_fork(may_begin=True),
+    )
+if _has_patcher():
+    load_rest()

@@ -1,4 +1,4 @@
-"""The values of `health` and `letters` that every queue needs. The other classes there take long to load."""
+"""Public values that every queue needs. They are kept apart from `health` and `letters`, which are slow to import."""
 
 import os
 import platform

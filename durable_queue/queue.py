@@ -34,7 +34,7 @@ from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
 from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue._engine.handlers.context import TaskContext
-from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.elsewhere import RunnerBase
 from durable_queue._engine.handlers.middleware import Middleware, checked_middleware
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.methods.completions import Completions
@@ -59,7 +59,7 @@ from durable_queue._engine.registry.django_tasks import DjangoTask
 from durable_queue._engine.registry.migration import Migrate
 from durable_queue._engine.registry.task_type import ErrorGates, TaskType
 from durable_queue._engine.simulation import default_clock, simulation_of
-from durable_queue._loading import is_rest_loaded, load_rest, load_rest_aside, load_rest_soon
+from durable_queue._loading import is_rest_loaded, load_rest_aside, load_rest_soon
 from durable_queue._options.enqueue import (
     QueueEnqueueOptions,
     SharedOptions,
@@ -87,6 +87,7 @@ from durable_queue._util.checks import (
     check_plain,
     instant_before,
 )
+from durable_queue._util.exports import former_names
 from durable_queue._util.facts import facts_text
 from durable_queue._util.frames import strip_our_frames, without_our_frames
 from durable_queue.calls import Call, TaskId
@@ -111,6 +112,11 @@ if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
 __all__ = ["DrainResult", "DurableQueue", "RunState"]
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__, "DeadLetter", "ProgressReport", "QueueEvent", "QueueHealth", "ReplayResult"
+    )
 
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound="durable_queue.QueueEvent")
@@ -153,7 +159,7 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
 
 
 def _seeing_keywords(init: _Init) -> _Init:
-    """Act on which keywords the constructor is given. Its body cannot see that, and its defaults are public."""
+    """Check the keywords, and tell the constructor which ones were left out. Its defaults are public."""
     known = {"storage", *(init.__kwdefaults__ or ())}
 
     @wraps(init)
@@ -324,11 +330,11 @@ class DurableQueue(QueueBase):
             storage_retry_delay=storage_retry_delay,
             standby=standby,
             starts_on_entry=start,
+            may_live_on=self._may_live_on,
             log_tracebacks=log_tracebacks,
         )
         if self._may_live_on:
-            # A test with a fake clock gets no thread that it has not started.
-            load_rest() if clock.is_simulated else load_rest_soon()
+            load_rest_soon(clock)
         self._engine = Engine(storage, options, owner=self, register=self.register)
         if pacer is not None:
             pacer.attach(self)
@@ -828,7 +834,7 @@ class DurableQueue(QueueBase):
         """
         self._engine.begin_call()
         if self._may_live_on and not is_rest_loaded():
-            await self._engine.begin_start(load_rest_aside)
+            await self._engine.load_before_start(load_rest_aside)
         if self._own_storage is not None:
             await self._engine.consumer.lifecycle.server_wait().retry(self._open_own_storage)
         await self._engine.consumer.lifecycle.start(paused=paused)
@@ -1830,8 +1836,8 @@ class DurableQueue(QueueBase):
     def _accept(self, run_in: RunIn, task_type: TaskType) -> None:
         self._engine.accept_type(task_type, None if task_type.handler is None else self._place_for(run_in))
 
-    def _place_for(self, run_in: RunIn) -> Place | None:
-        if isinstance(run_in, Place):
+    def _place_for(self, run_in: RunIn) -> RunnerBase | None:
+        if isinstance(run_in, RunnerBase):
             return run_in
         if run_in == "thread":
             return None

@@ -39,6 +39,7 @@ from durable_queue._options.enqueue import EnqueueOptions as EnqueueOptions
 from durable_queue._options.enqueue import SharedOptions as SharedOptions
 from durable_queue._queue_base import QueueBase, engine_of
 from durable_queue._util.checks import check_kind
+from durable_queue._util.exports import former_names
 from durable_queue._util.loops import run_sync
 from durable_queue.calls import Call
 from durable_queue.changes import Preconditions, WriteConflictError
@@ -56,6 +57,9 @@ if TYPE_CHECKING:
     from durable_queue.encryption._cipher import Cipher
 
 __all__ = ["Lookups", "Submission", "Submitter", "TransactionReader"]
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, "DurableQueue")
 
 T = TypeVar("T")
 

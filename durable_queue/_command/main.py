@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import gc
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import Sequence
 
 from durable_queue._command.parser import Parser
 
@@ -23,14 +22,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
     words = sys.argv[1:] if arguments is None else arguments
     parser = Parser.for_words(words)
     options = parser.parse(words)
-    # Frozen garbage is never finalized, and a file in it loses its buffer. So nothing is frozen in a process with code
-    # of an application: under `work`, or if the caller has passed the arguments.
-    importing = _freezing() if arguments is None else nullcontext()
+    # Freezing keeps the collector from visiting the modules again, also at the exit. But frozen garbage is never
+    # finalized, and a file in it loses its buffer. So nothing is frozen in a process with code of an application: under
+    # `work`, or if the caller has passed the arguments.
+    freeze = gc.freeze if arguments is None else lambda: None
     # Each command imports only what it needs, to start quickly.
     if options.command == "run":
-        with importing:
-            from durable_queue._command.jobs.run import run_file
+        from durable_queue._command.jobs.run import run_file
 
+        freeze()
         modes = {"plan": options.plan, "retry": options.retry, "again": options.again}
         return run_file(options.file, options.db, options.slots, jobs=tuple(options.jobs), **modes)
     if options.command == "work":
@@ -54,17 +54,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.command == "completion":
         sys.stdout.write(parser.completion(options.shell))
         return 0
-    with importing:
-        from durable_queue._command.operate.perform import load, perform
+    from durable_queue._command.operate.perform import load, perform
 
-        command = load(options.command)
+    command = load(options.command)
+    freeze()
     return perform(command, options)
-
-
-@contextmanager
-def _freezing() -> Iterator[None]:
-    """Keep the collector away from the modules that a block imports: meanwhile, afterwards and at the exit."""
-    gc.disable()
-    yield
-    gc.freeze()
-    gc.enable()

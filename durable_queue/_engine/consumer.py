@@ -10,7 +10,7 @@ from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.attempts.runner import Runner
 from durable_queue._engine.client.binding import Binding
 from durable_queue._engine.client.reminder import StartReminder
-from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.elsewhere import RunnerBase
 from durable_queue._engine.lifecycle.draining import Draining
 from durable_queue._engine.lifecycle.exits import prepare_exit
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle
@@ -45,7 +45,7 @@ class ConsumerHalf(Parts):
     ) -> None:
         self._writer = writer = client.writer
         super().__init__(client, writer, register)
-        self.worker = worker = Worker(client, self, Claimer(self))
+        self.worker = worker = Worker(self, Claimer(self))
         self.draining = Draining(self, writer, worker, client.waits)
         self.lifecycle = Lifecycle(
             self,
@@ -69,7 +69,7 @@ class ConsumerHalf(Parts):
 
     # Registration
 
-    def checked_runner(self, task_type: TaskType, place: Place) -> Runner | None:
+    def checked_runner(self, task_type: TaskType, place: RunnerBase) -> Runner | None:
         """Return the runner of a type that is being registered, or raise if that place cannot run it."""
         assert isinstance(place, Runner)
         if place.watches_hand_offs:

@@ -5,8 +5,8 @@
 and `waits` serve the methods of `DurableQueue`.
 
 **The consumer's half** claims tasks, runs attempts, keeps the timers and uses the cache. `consumer.py` assembles it. It
-is made when the queue first starts or takes the lock, so a program that only enqueues never loads its modules. It then
-stays for the life of the queue.
+is made at the first use of `Engine.consumer`, and then stays. That is usually when the queue first starts or takes the
+lock, so a program that only enqueues never loads its modules. S13.26 lists the other cases.
 
 The consumer's half uses the client's freely. The other way round there are three seams: `Work` for the writer, `Target`
 for the operations, and this module. No part assigns to an attribute of another.
@@ -25,7 +25,7 @@ from durable_queue._engine.client.binding import Binding
 from durable_queue._engine.client.parts import Options
 from durable_queue._engine.client.reminder import StartReminder
 from durable_queue._engine.client.writer import Writer
-from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.elsewhere import RunnerBase
 from durable_queue._engine.handlers.middleware import check_synchronous
 from durable_queue._engine.methods.dispatch import Dispatcher
 from durable_queue._engine.methods.operation_base import Target
@@ -33,7 +33,7 @@ from durable_queue._engine.methods.queries import Queries
 from durable_queue._engine.methods.tree_counts import TreeCounts
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.registry.task_type import TaskType
-from durable_queue._engine.run_status import Move, Phase
+from durable_queue._engine.run_status import Phase
 from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError
 from durable_queue.storage import Capability, QueueStorage
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 
 class Engine(Target):
-    """All parts of one queue. Code outside `DurableQueue` gets it from `durable_queue.queue.engine_of`."""
+    """All parts of one queue. Code outside `DurableQueue` gets it from `_queue_base.engine_of`."""
 
     def __init__(
         self, storage: QueueStorage, options: Options, *, owner: object, register: Callable[..., None]
@@ -58,11 +58,13 @@ class Engine(Target):
         self.tree_counts = TreeCounts(self.storage)
         self.queries = Queries(self, writer)
         self.waits = Waits(self, self._watching)
+        # It takes the parts above from the engine, so it comes last.
         self.dispatcher = Dispatcher(self)
 
         self._register = register
         self._consumer: ConsumerHalf | None = None
         self._making = threading.Lock()
+        self._loading = asyncio.Lock()
         self._closing: asyncio.Task[None] | None = None
 
     # The consumer's half
@@ -137,7 +139,7 @@ class Engine(Target):
 
     # Registration
 
-    def accept_type(self, task_type: TaskType, place: Place | None) -> None:
+    def accept_type(self, task_type: TaskType, place: RunnerBase | None) -> None:
         """Prepare the parts for a type that is being registered, or raise if this queue cannot run it."""
         if task_type.cache and Capability.CACHE not in self.storage.capabilities:
             on, off = ("cache_by", "cache_by=None") if task_type.cache_by else ("cache=True", "cache=False")
@@ -159,17 +161,16 @@ class Engine(Target):
 
     # Start, stop and close. `lifecycle` has what these do in a consumer.
 
-    async def begin_start(self, loading: Callable[[], Awaitable[None]]) -> None:
-        """Wait until the modules of a consumer are loaded."""
-        if self.status.phase is not Phase.IDLE:
-            return
-        # The queue counts as starting, so that a stop waits for this start and a second start is refused.
-        self.status.move(Move.BEGIN_START)
-        try:
-            await loading()
-        finally:
-            self.status.move(Move.LEAVE_START)
-            self.notifier.check_conditions()
+    async def load_before_start(self, load: Callable[[], Awaitable[None]]) -> None:
+        """Wait for the modules of a consumer. A later stop or close waits too, so it finds the start under way."""
+        async with self._loading:
+            await load()
+
+    async def _let_start_go_first(self) -> None:
+        if self._loading.locked():
+            self.binding.bind()
+            async with self._loading:
+                pass
 
     def notice_stop(self) -> None:
         """Note that the caller, in any thread, is about to stop the queue."""
@@ -178,9 +179,7 @@ class Engine(Target):
 
     async def stop(self, grace: timedelta | None) -> list[str]:
         """Wait for running handlers, at most for the grace, and return the ids of the interrupted tasks."""
-        if self._consumer is None and self.status.is_starting:
-            self.binding.bind()
-            await self.notifier.until(lambda: self._consumer is not None or not self.status.is_starting)
+        await self._let_start_go_first()
         if self._consumer is not None:
             return await self._consumer.lifecycle.stop(grace)
         if not self.writer.is_idle:
@@ -192,6 +191,7 @@ class Engine(Target):
 
     async def close(self, grace: timedelta | None) -> None:
         """Stop, then end the event streams and the waits."""
+        await self._let_start_go_first()
         self.notice_stop()
         if self.status.phase is not Phase.IDLE or not self.writer.is_idle:
             self.binding.bind()

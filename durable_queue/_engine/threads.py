@@ -20,7 +20,7 @@ from itertools import groupby
 from typing import Any
 
 from durable_queue._util.fork import Process
-from durable_queue._util.loops import call_in
+from durable_queue._util.loops import Returned, call_in
 from durable_queue.clock import SystemQueueClock
 
 IDLE_SECONDS = 10.0
@@ -31,15 +31,6 @@ MAX_HEAD_START = 0.005 if getattr(sys, "_is_gil_enabled", lambda: True)() else 0
 
 MAX_PAUSE = 64
 """The most rounds that go without a head start, after it has been of no use several times in a row."""
-
-
-class Returned:
-    """Wraps a result of application code, so that asyncio's debug mode does not log its repr."""
-
-    __slots__ = ("value",)
-
-    def __init__(self, value: Any) -> None:
-        self.value = value
 
 
 class ThreadedExit(Exception):  # noqa: N818  # a wrapper, not an error

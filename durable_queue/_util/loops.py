@@ -47,3 +47,12 @@ def asyncio_runner_of(handler: Any) -> asyncio.Runner | None:
     """Return the runner of `asyncio.run` if this signal handler is its own."""
     owner = getattr(getattr(handler, "func", None), "__self__", None)
     return owner if isinstance(owner, asyncio.Runner) else None
+
+
+class Returned:
+    """Wraps a result of application code, so that asyncio's debug mode does not log its repr."""
+
+    __slots__ = ("value",)
+
+    def __init__(self, value: Any) -> None:
+        self.value = value

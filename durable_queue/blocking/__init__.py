@@ -29,7 +29,7 @@ from durable_queue._loading import load_rest
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
 from durable_queue._own_storage import storage_at
 from durable_queue._util.checks import check_name, check_optional_delay
-from durable_queue._util.exports import set_module
+from durable_queue._util.exports import former_names, set_module
 from durable_queue._util.fork import Process
 from durable_queue._util.frames import without_our_frames
 from durable_queue.blocking._completions import each_of
@@ -52,6 +52,9 @@ from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 __all__ = ["BlockingQueue", "BlockingSubscription"]
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, "ProgressReport", "QueueEvent")
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -213,6 +216,8 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         # The pauses are outside the lock, so that other calls get their own errors at once.
+        if engine_of(queue).options.may_live_on:
+            load_rest()
         thread = engine_of(queue).consumer.lifecycle.server_wait().retry_blocking(self._open)
         try:
             # Do not use the caller's context variables. A web application starts its queue inside the request of its

@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
-from durable_queue._engine.threads import Returned
+from durable_queue._util.loops import Returned
 from durable_queue.clock import QueueClock
 from durable_queue.storage._inline import offer
 

@@ -14,10 +14,9 @@ import cattrs
 import durable_queue.blocking  # noqa: F401 - before its module, or two threads that import could deadlock
 from durable_queue._engine.attempts.local import LocalBackend, Services
 from durable_queue._engine.handlers.backend import Backend
-from durable_queue._engine.threads import Returned
 from durable_queue._util.greenlets import separate_greenlets
 from durable_queue._util.json_text import JsonText
-from durable_queue._util.loops import running_loop
+from durable_queue._util.loops import Returned, running_loop
 from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.clock import QueueClock
 from durable_queue.health import ProgressReport

@@ -200,3 +200,13 @@ bootstrap._find_and_load_unlocked = watched
 from durable_queue import {name}
 """
     assert fresh(program) == []
+
+
+@pytest.mark.parametrize(
+    "name", ["queue.QueueHealth", "queue.DeadLetter", "blocking.QueueEvent", "submission.DurableQueue"]
+)
+def test_a_module_still_has_the_classes_that_it_used_to_import(name):
+    module, _, kind = name.partition(".")
+
+    assert getattr(getattr(durable_queue, module), kind) is getattr(durable_queue, kind)
+    assert not hasattr(getattr(durable_queue, module), "Missing")

@@ -17,7 +17,9 @@ MUTATORS = {"add", "append", "clear", "discard", "extend", "pop", "popleft", "re
 
 def names_of_parts():
     """The names under which the parts of a new engine hold one another, without a leading underscore."""
-    names, seen, left = {"engine", "parts", "ready"}, set(), [engine_of(DurableQueue(MemoryQueueStorage()))]
+    engine = engine_of(DurableQueue(MemoryQueueStorage()))
+    assert engine.consumer
+    names, seen, left = {"engine", "parts", "ready"}, set(), [engine]
     while left:
         part = left.pop()
         for name in (*getattr(part, "__dict__", ()), *getattr(part, "__slots__", ())):
@@ -113,7 +115,7 @@ def test_only_the_edges_of_the_library_know_about_earlier_releases():
         "storage._boundary",
         "_operator.explained",
         "explanations",
-        "health",
+        "_states",
         "outcomes",
         "mailbox",
         "storage._forwarding",

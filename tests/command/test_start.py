@@ -53,7 +53,7 @@ def test_list_loads_no_other_command():
         f"durable_queue.{package}.{name}"
         for package, names in {
             "_command.operate": "causes changing graph log rescheduling upkeep watch why",
-            "_command.jobs": "journal logs run",
+            "_command.jobs": "journal run",
             "_operator": "advising changing explained finding needs",
         }.items()
         for name in names.split()

@@ -44,6 +44,8 @@ def load(name: str) -> _Command:
             import durable_queue._command.operate.watch as module
         case "why":
             import durable_queue._command.operate.why as module
+        case _:
+            raise AssertionError(f"the parser has a command {name!r} that no module carries out")
     return cast(_Command, getattr(module, "list_tasks" if name == "list" else name))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from durable_queue import StoredTask, TaskFailure
+from durable_queue._command.jobs.logs import log_name
 from durable_queue._command.jobs.stored_run import (
     current_group,
     database_of,
@@ -44,8 +45,6 @@ def is_job_failure(task: StoredTask, failure: TaskFailure) -> bool:
 
 def log_of(task: StoredTask, database: Path) -> Path | None:
     """Return the path of a job's log, which may not exist yet; None for any other task."""
-    from durable_queue._command.jobs.logs import log_name
-
     name = job_name(task)
     return None if name is None else log_folder(database) / log_name(name)
 

@@ -11,7 +11,7 @@ from durable_queue._core.children import Ending
 from durable_queue._engine.attempts.local import LocalBackend
 from durable_queue._engine.encrypting import Encrypting
 from durable_queue._engine.events.subscriptions import Subscription
-from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.elsewhere import RunnerBase
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.storage_faults import Faults
@@ -119,7 +119,7 @@ class RunnerHost(Protocol):
         """Record that it works again, or has stopped."""
 
 
-class Runner(Place, ABC):
+class Runner(RunnerBase, ABC):
     """Runs the handlers of some types of one queue. Only the queue calls these methods."""
 
     watches_hand_offs = False

@@ -14,10 +14,11 @@ import cattrs
 from durable_queue._engine.attempts.step_store import StepStore
 from durable_queue._engine.handlers.running_step import RunningStep, running_step
 from durable_queue._engine.simulation import Pacer
-from durable_queue._engine.threads import Returned, Threads
+from durable_queue._engine.threads import Threads
 from durable_queue._util import json_text
 from durable_queue._util.checks import is_coroutine_function
 from durable_queue._util.json_text import JsonText
+from durable_queue._util.loops import Returned
 from durable_queue.errors import EffectDoneError, PayloadError, TaskCancelledError
 from durable_queue.serialization import encode_result
 from durable_queue.storage import StoredStep

@@ -60,6 +60,7 @@ class Options(NamedTuple):
     stop_grace: timedelta | None
     standby: bool
     starts_on_entry: bool
+    may_live_on: bool
     log_tracebacks: bool
 
     @property
@@ -104,7 +105,7 @@ class ClientParts(ABC):
             registry, is_confidential=layer is not None, shows_tracebacks=options.log_tracebacks
         )
 
-    # Only a started queue calls these.
+    # These are called only while the queue is started.
 
     @abstractmethod
     def _take_requests(self) -> None:

@@ -1,6 +1,6 @@
 """All that the writer knows of the consumer's half.
 
-A queue begins with a plain `Work`, which has nothing to write. Once the consumer's half is made, its `Worker` takes
+A queue begins with `NoWork`, which has nothing to write. Once the consumer's half is made, its `Worker` takes
 that place. `loop/worker.py` tells in which order the writer calls these methods.
 """
 
@@ -42,9 +42,6 @@ class FailedBatches(Protocol[B_contra]):
 class Work(Generic[B]):
     """What a queue writes apart from the application's calls."""
 
-    def __init__(self, parts: ClientParts) -> None:
-        self._log, self._hooks = parts.log, parts.hooks
-
     def take_batch(self) -> B | None:
         """Return the work that is due, or None."""
         return None
@@ -55,14 +52,6 @@ class Work(Generic[B]):
 
     def observe(self, tx: Transaction) -> None:
         """Follow a stored transaction, whether or not it had a batch."""
-        # A new task fails at once if a dependency has failed.
-        for _, task, event, _ in tx.journal:
-            if task is not None and event == "failed":
-                self._log.task_failed(task)
-            if task is not None and task.held and task.hold_reason == "parked":
-                self._log.parked(task)
-        if self._hooks.observer is not None:
-            self._hooks.observer.stored(tx)
 
     @property
     def is_refresh_overdue(self) -> bool:
@@ -115,3 +104,20 @@ class Work(Generic[B]):
     def let_begin(self, batch: B) -> Awaitable[None]:
         """Return a wait until the handlers of a stored batch have begun."""
         raise NotImplementedError
+
+
+class NoWork(Work[AnyBatch]):
+    """That of a queue without a consumer's half. Such a queue only inserts tasks."""
+
+    def __init__(self, parts: ClientParts) -> None:
+        self._log, self._hooks = parts.log, parts.hooks
+
+    def observe(self, tx: Transaction) -> None:
+        # A new task fails at once if a dependency has failed.
+        for _, task, event, _ in tx.journal:
+            if task is not None and event == "failed":
+                self._log.task_failed(task)
+            if task is not None and task.held and task.hold_reason == "parked":
+                self._log.parked(task)
+        if self._hooks.observer is not None:
+            self._hooks.observer.stored(tx)

@@ -37,7 +37,7 @@ from durable_queue._core.sequences import Sequences
 from durable_queue._core.transaction import Transaction, checkpoint
 from durable_queue._engine.client.blockage import Blockage
 from durable_queue._engine.client.parts import ClientParts
-from durable_queue._engine.client.work import AnyBatch, Work
+from durable_queue._engine.client.work import AnyBatch, NoWork, Work
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.changes import WriteConflictError
@@ -99,7 +99,7 @@ class Writer:
     def __init__(self, parts: ClientParts, on_borrowed: Callable[[], object]) -> None:
         self._parts = parts
         self._on_borrowed = on_borrowed
-        self._worker: Work[Any] = Work(parts)
+        self._worker: Work[Any] = NoWork(parts)
         self.context = contextvars.copy_context()
         self.batch: AnyBatch | None = None
         self.transactions = 0

@@ -1,4 +1,5 @@
 """Tells the application what the queue has written.
 
-`notifier` publishes events and wakes the callers that wait. `subscriptions` has the stream that a subscriber reads.
+`notifier` wakes the callers that wait. It also tells `subscribers`, which makes and delivers the events.
+`subscriptions` has the stream that a subscriber reads.
 """

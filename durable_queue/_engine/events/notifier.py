@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from durable_queue._engine.events.subscribers import Subscribers
     from durable_queue.events import QueueEvent
 
-_first_subscription = threading.Lock()
-
 
 class Waiter:
     """One caller that waits for tasks.
@@ -89,6 +87,7 @@ class Notifier:
         self.conditions: dict[asyncio.Future[None], Callable[[], bool]] = {}
         self._clock = clock
         self.subscribers: Subscribers | None = None
+        self._subscribing = threading.Lock()
         self.waits: dict[str, set[Waiter]] = {}
         self._on_stored: Callable[[Transaction], None] | None = None
         self.is_closed = False
@@ -149,7 +148,7 @@ class Notifier:
         if self.is_closed:
             raise QueueClosedError("the queue is closed; it announces nothing more")
         # Two threads of a program that has not started its queue may be the first.
-        with _first_subscription:
+        with self._subscribing:
             self.subscribers = self.subscribers or Subscribers(self._clock)
         return self.subscribers.add(wanted, buffer)
 

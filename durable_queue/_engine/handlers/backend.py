@@ -16,11 +16,10 @@ import cattrs
 
 from durable_queue._engine.handlers.running_step import RunningStep, StartedProgram, running_step
 from durable_queue._engine.notices import Notice
-from durable_queue._engine.threads import Returned
 from durable_queue._util import program_locks, running
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
-from durable_queue._util.loops import is_in
+from durable_queue._util.loops import Returned, is_in
 from durable_queue.calls import Call
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskStateError, TaskTimeoutError
 from durable_queue.storage import StoredStep

@@ -7,7 +7,7 @@ import asyncio
 from durable_queue.errors import QueueStateError
 
 
-class Place:
+class RunnerBase:
     """An object that `run_in` takes. Each is a `Runner` of `attempts/runner.py`."""
 
 

@@ -1,4 +1,4 @@
-"""Starts, pauses and stops a queue. This module and `engine.py` make all moves of `run_status.py`.
+"""Starts, pauses and stops a queue. This is the only module that makes the moves of `run_status.py`.
 
 **A start** takes the consumer lock, recovers the tasks that the last consumer has left running, and starts the worker.
 If another queue has the lock, the start raises, or the queue becomes a standby that tries again twice a second.

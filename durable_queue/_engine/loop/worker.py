@@ -1,6 +1,6 @@
 """The consumer's part of each transaction: outcomes, housekeeping and claims.
 
-The worker has no loop of its own. The writer calls it in four steps:
+The worker has no loop of its own. `client/work.py` has the methods that the writer calls, and these are the main ones:
 
 1. `take_batch` says whether the worker has anything to write.
 2. `decide` puts that into a transaction. Outcomes come first, so the same write can claim tasks for their slots.
@@ -20,7 +20,6 @@ from durable_queue._core.children import conclude_with
 from durable_queue._core.dependencies import leaves_inputs, settle
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import remarks_on_options
-from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.work import Work
 from durable_queue._engine.loop.batch import Batch
 from durable_queue._engine.loop.claimer import Claimer
@@ -38,8 +37,7 @@ class Worker(Work[Batch]):
         claimer: fills its free slots.
     """
 
-    def __init__(self, client: ClientParts, parts: Parts, claimer: Claimer) -> None:
-        super().__init__(client)
+    def __init__(self, parts: Parts, claimer: Claimer) -> None:
         self._parts = parts
         self.failed = parts.failed
         self.claimer = claimer
@@ -242,7 +240,7 @@ class Worker(Work[Batch]):
             if status.is_started:
                 parts.timers.arm(can_claim=self.claimer.free_slots() > 0)
 
-    # What the writer asks of single parts
+    # Methods that only forward to a part
 
     @property
     def has_stale_timers(self) -> bool:

@@ -2,5 +2,5 @@
 
 Begin with `enqueue`. The calls that only the consumer can carry out, such as `cancel`, are in `operations`. `dispatch`
 runs such a call here, or sends it to the consumer as a request. `replacing` turns an enqueue into such a call.
-`queries` reads tasks, and `waits` waits for them to end.
+`queries` reads tasks, `situation` explains them, and `waits` waits for them to end.
 """

@@ -1,4 +1,4 @@
-"""`health` and `progress`: what a queue has in memory, and the questions for that to another process."""
+"""`health` and `progress`: read this queue's state, or ask the consumer for its state."""
 
 # ruff: noqa: ARG002 - the operations share one signature
 

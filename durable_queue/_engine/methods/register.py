@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any, Literal, TypeAlias, TypeVar, cast, get_origin
 
 import durable_queue.functions  # noqa: F401 - before its module, or two threads that import could deadlock
-from durable_queue._engine.handlers.elsewhere import Place
+from durable_queue._engine.handlers.elsewhere import RunnerBase
 from durable_queue._options.register import RegisterOptions as RegisterOptions
 from durable_queue._util.checks import check_keywords, check_kind
 from durable_queue._util.frames import without_our_frames
@@ -21,7 +21,7 @@ _Register = TypeVar("_Register", bound=Callable[..., None])
 
 _RETRY_OPTIONS = ("retries", "retry_policy")
 
-RunIn: TypeAlias = Literal["thread", "process"] | Place
+RunIn: TypeAlias = Literal["thread", "process"] | RunnerBase
 
 
 def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:

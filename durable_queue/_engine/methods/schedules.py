@@ -1,4 +1,4 @@
-"""Declare a schedule whose runs a function makes. Such a function cannot be sent to another process."""
+"""What makes the runs of a schedule: a record, or a function. A function cannot be sent to another process."""
 
 from __future__ import annotations
 

@@ -234,6 +234,7 @@ class TaskType:
         return self.codec.returns if isinstance(self.codec, FunctionCodec) else Any
 
     def write_result(self, codec: FunctionCodec, value: object) -> tuple[JsonText | None, Facts]:
+        """Return the text and the facts of a function's result; PayloadError if it cannot be stored."""
         try:
             return codec.write_result(value, self.note_lost_zone)
         except PayloadError as error:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.architecture.sources import ROOT
+from tests.architecture.sources import MODULES, ROOT, imports
 from tests.helpers.platforms import needs_posix
 
 pytestmark = pytest.mark.slow
@@ -49,9 +49,9 @@ def in_empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def printed_by(program, path=ROOT):
+def printed_by(program, path=ROOT, first=""):
     done = subprocess.run(
-        [sys.executable, "-W", "error", "-c", PRELUDE + program],
+        [sys.executable, "-W", "error", "-c", first + PRELUDE + program],
         env=os.environ | {"PYTHONPATH": str(path)},
         capture_output=True,
         text=True,
@@ -109,14 +109,15 @@ print(CONSUMER in sys.modules, clock.next_timer_at(), _thread._count())
     assert printed_by(program) == ["True", "None", "0"]
 
 
-def test_the_loop_goes_on_during_the_first_start_and_a_stop_waits_for_that_start():
+@pytest.mark.parametrize("end", ["stop", "close"])
+def test_the_loop_goes_on_during_the_first_start_and_an_end_waits_for_that_start(end):
     """S13.26."""
-    program = """
+    program = f"""
 async def main():
     obstacle, queue = Obstacle(), DurableQueue(MemoryQueueStorage())
     starting = asyncio.create_task(queue.start())
     await asyncio.to_thread(obstacle.is_reached.wait)
-    stopping = asyncio.create_task(queue.stop())
+    stopping = asyncio.create_task(queue.{end}())
     await asyncio.sleep(0)
     print(starting.done(), stopping.done())
     obstacle.go_on.set()
@@ -152,7 +153,7 @@ def test_a_fork_does_not_wait_or_warn_and_both_processes_load_the_rest():
 DurableQueue(MemoryQueueStorage(), start=False)
 with warnings.catch_warnings(record=True, action="always") as warned:
     child = os.fork()
-was_loaded = CONSUMER in sys.modules
+was_loaded = CONSUMER in sys.modules and not _loading._WARNS_OF_NEW_THREAD
 until_loaded()
 if child == 0:
     os._exit(7)
@@ -162,11 +163,20 @@ print(was_loaded, len(warned), os.waitstatus_to_exitcode(os.wait()[1]))
 
 
 @needs_posix
-def test_a_child_that_is_forked_in_the_middle_of_the_loading_can_run_tasks():
+@pytest.mark.parametrize(
+    "load",
+    [
+        "_loading.DELAY = 0; DurableQueue(MemoryQueueStorage(), start=False)",
+        "threading.Thread(target=BlockingQueue(MemoryQueueStorage()).start).start()",
+    ],
+    ids=["ahead", "for a start"],
+)
+def test_a_child_that_is_forked_in_the_middle_of_the_loading_can_run_tasks(load):
     """S13.26."""
-    program = """
-obstacle, _loading.DELAY = Obstacle(), 0
-DurableQueue(MemoryQueueStorage(), start=False)
+    program = f"""
+warnings.filterwarnings("ignore", ".*multi-threaded")
+obstacle = Obstacle()
+{load}
 obstacle.is_reached.wait()
 # This is called before the library's own preparation for the fork.
 os.register_at_fork(before=obstacle.go_on.set)
@@ -180,12 +190,70 @@ print(os.waitstatus_to_exitcode(os.wait()[1]))
     assert printed_by(program) == ["8"]
 
 
-def test_a_mock_of_popen_during_the_first_start_is_not_kept():
+def test_a_start_does_not_wait_for_the_delay_after_time_has_been_frozen():
+    program = """
+_loading.DELAY = 3600
+queue = DurableQueue(MemoryQueueStorage())
+from freezegun import freeze_time
+async def main():
+    async with queue:
+        print(queue.run_state.value)
+with freeze_time("2030-01-01", real_asyncio=True):
+    asyncio.run(main())
+"""
+    assert printed_by(program) == ["running"]
+
+
+def test_the_rest_has_all_that_the_queue_imports_late():
+    """S13.26: the others belong to features that load them when a program begins to use the feature."""
+    features = (
+        "_caching.code.",
+        "_runners.",
+        "encryption",
+        "_engine.attempts.step",
+        "_engine.handlers.program",
+    )
+    features += ("_engine.loop.tuner",)
+    of_the_queue = ("durable_queue.queue", "durable_queue._core", "durable_queue._engine")
+    loaded = set(printed_by("_loading.load_rest(); print(*sys.modules)"))
+
+    needed = {
+        one
+        for name in loaded
+        if name.startswith(of_the_queue)
+        for one in imports(MODULES[name]) & MODULES.keys()
+    }
+
+    assert [
+        name for name in needed - loaded if not name.removeprefix("durable_queue.").startswith(features)
+    ] == []
+
+
+def test_a_mock_during_the_first_start_is_not_kept():
+    """S13.26."""
     program = """
 import subprocess
-from unittest import mock
 with mock.patch("subprocess.Popen"), BlockingQueue("tasks.db"):
     pass
 print(sys.modules["durable_queue._util.subprocesses"].Popen is subprocess.Popen)
 """
-    assert printed_by(program) == ["True"]
+    assert printed_by(program, first="from unittest import mock") == ["True"]
+
+
+def test_a_failed_loading_is_repeated():
+    """S13.26."""
+    program = """
+class FailsOnce:
+    def find_spec(self, name, *_):
+        if name == CONSUMER:
+            sys.meta_path.remove(self)
+            print("failed")
+            raise OSError("no descriptor is free")
+
+sys.meta_path.insert(0, FailsOnce())
+_loading.DELAY = 0.01
+DurableQueue(MemoryQueueStorage(), start=False)
+until_loaded()
+print(CONSUMER in sys.modules)
+"""
+    assert printed_by(program) == ["failed", "True"]

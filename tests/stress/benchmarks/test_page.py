@@ -103,8 +103,7 @@ def test_the_page_names_the_versions_of_the_other_queues():
     assert [pin for pin in pins if " ".join(pin) not in text().lower()] == []
 
 
-def test_contributing_or_the_page_names_each_module():
+def test_contributing_names_the_modules():
     contributing = (ROOT / "CONTRIBUTING.md").read_text("utf-8")
 
-    unnamed = [name for name in command.MODULES if f"`{name}`" not in contributing]
-    assert [name for name in unnamed if f"`make bench ONLY={name}`" not in text()] == []
+    assert [name for name in command.MODULES if f"`{name}`" not in contributing] == []
