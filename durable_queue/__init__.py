@@ -110,7 +110,7 @@ _NAMES_BY_MODULE = {
     "_engine.handlers.context": "TaskContext",
     "_engine.handlers.middleware": "Middleware",
     "_engine.events.subscriptions": "Subscription",
-    "_states": "Consumer DrainResult Outage RunState",
+    "_states": "Consumer Outage RunState",
     "adaptive": "AdaptiveConcurrency ConcurrencyDecision ConcurrencyReason SystemLoad",
     "blocking": "BlockingQueue BlockingSubscription",
     "calls": "Call TaskId",
@@ -133,7 +133,7 @@ _NAMES_BY_MODULE = {
     "functions": "TaskFunction task",
     "gates": "ManualGate PollingGate",
     "graph": "TaskGraph",
-    "health": "AttemptDurations ProgressReport QueueHealth RecoveryReport",
+    "health": "AttemptDurations DrainResult ProgressReport QueueHealth RecoveryReport",
     "letters": "DeadLetter DeadReason ReplayResult",
     "limits": "RateLimit",
     "mailbox": "",
@@ -158,7 +158,7 @@ if TYPE_CHECKING:
     from durable_queue._engine.events.subscriptions import Subscription
     from durable_queue._engine.handlers.context import TaskContext
     from durable_queue._engine.handlers.middleware import Middleware
-    from durable_queue._states import Consumer, DrainResult, Outage, RunState
+    from durable_queue._states import Consumer, Outage, RunState
     from durable_queue.adaptive import AdaptiveConcurrency, ConcurrencyDecision, ConcurrencyReason, SystemLoad
     from durable_queue.blocking import BlockingQueue, BlockingSubscription
     from durable_queue.calls import Call, TaskId
@@ -214,6 +214,7 @@ if TYPE_CHECKING:
     from durable_queue.graph import TaskGraph
     from durable_queue.health import (
         AttemptDurations,
+        DrainResult,
         ProgressReport,
         QueueHealth,
         RecoveryReport,

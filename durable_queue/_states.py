@@ -174,23 +174,6 @@ class Survey:
     warning: str | None = None
 
 
-@attrs.frozen(kw_only=True)
-class DrainResult:
-    """Counts of the tasks that remain after `DurableQueue.drain`.
-
-    Attributes:
-        scheduled: tasks that are due later, or that wait for a rate limit or a gate.
-        waiting: tasks that wait for a dependency.
-        handed_off: tasks that wait for external work.
-        held: tasks that are held, whatever their status.
-    """
-
-    scheduled: int
-    waiting: int
-    handed_off: int
-    held: int
-
-
 class DeadReason(Enum):
     """Why a task is a dead letter."""
 
@@ -211,4 +194,4 @@ class DeadReason(Enum):
 
 
 set_module("durable_queue.letters", DeadReason)
-set_module("durable_queue.health", Consumer, DrainResult, Outage, RunState, Survey)
+set_module("durable_queue.health", Consumer, Outage, RunState, Survey)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import attrs
 
-from durable_queue._states import Consumer, DrainResult, Outage, RunState, Survey
+from durable_queue._states import Consumer, Outage, RunState, Survey
 from durable_queue.letters import DeadLetter as DeadLetter
 from durable_queue.letters import DeadReason as DeadReason
 from durable_queue.letters import ReplayResult as ReplayResult
@@ -209,3 +209,20 @@ class QueueHealth:
             "logBytes": self.log_bytes,
             **optional,
         }
+
+
+@attrs.frozen(kw_only=True)
+class DrainResult:
+    """Counts of the tasks that remain after `DurableQueue.drain`.
+
+    Attributes:
+        scheduled: tasks that are due later, or that wait for a rate limit or a gate.
+        waiting: tasks that wait for a dependency.
+        handed_off: tasks that wait for external work.
+        held: tasks that are held, whatever their status.
+    """
+
+    scheduled: int
+    waiting: int
+    handed_off: int
+    held: int

@@ -72,7 +72,6 @@ from durable_queue._own_storage import OwnStorage
 from durable_queue._queue_base import QueueBase
 from durable_queue._queue_base import engine_of as engine_of
 from durable_queue._states import Consumer, DeadReason
-from durable_queue._states import DrainResult as DrainResult
 from durable_queue._states import RunState as RunState
 from durable_queue._util.checks import (
     check_choice,
@@ -110,12 +109,13 @@ from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
+    from durable_queue.health import DrainResult as DrainResult
 
 __all__ = ["DrainResult", "DurableQueue", "RunState"]
 
 if not TYPE_CHECKING:
     __getattr__ = former_names(
-        __name__, "DeadLetter", "ProgressReport", "QueueEvent", "QueueHealth", "ReplayResult"
+        __name__, "DeadLetter", "DrainResult", "ProgressReport", "QueueEvent", "QueueHealth", "ReplayResult"
     )
 
 _Task = TypeVar("_Task", bound=Task)
@@ -932,7 +932,7 @@ class DurableQueue(QueueBase):
 
     async def drain(
         self, *, within: Duration = timedelta(0), timeout: Duration | None = None, retries: bool = False
-    ) -> DrainResult:
+    ) -> durable_queue.DrainResult:
         """Wait until no task is running or ready to start.
 
         It does not wait for a task that is postponed or handed off, or that a hold or a closed gate keeps from

@@ -16,11 +16,11 @@ from typing import Any, TypeVar, cast
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.caching.cache import Comparison
-from durable_queue._states import DrainResult
 from durable_queue._util.templates import Results
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock
 from durable_queue.errors import QueueClosedError, QueueStateError, StorageError
+from durable_queue.health import DrainResult
 from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.retry import MANY_FAILURES
 from durable_queue.tasks import StoredTask, TaskStatus

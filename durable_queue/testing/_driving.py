@@ -12,8 +12,8 @@ from durable_queue._engine.simulation import check_made_in_block
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import Duration, FakeQueueClock, as_timedelta
 from durable_queue.errors import QueueClosedError, QueueStateError
-from durable_queue.health import RunState
-from durable_queue.queue import DrainResult, DurableQueue, engine_of
+from durable_queue.health import DrainResult, RunState
+from durable_queue.queue import DurableQueue, engine_of
 from durable_queue.testing._pacer import QueuePacer
 
 

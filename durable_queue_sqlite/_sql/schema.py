@@ -203,7 +203,7 @@ _ADD_MIGRATION: Final = "INSERT INTO migrations VALUES (?)"
 """For databases that are shared with an application; the table has the same prefix as the others."""
 
 _PREFIX: Final = "durable_queue_"
-_NAMES: Final = re.compile(
+_NAMES: Final = (
     r"\b(?=(?:tasks|payloads|results|edges|migrations)\b"
     r"|completion_markers|consumer_requests|remembered_steps|remembered_calls|encryption_keys|by_)"
 )
@@ -344,7 +344,7 @@ class _Prefixed(dict[str, str]):
     """The statements as they are for prefixed names, each made once."""
 
     def __missing__(self, statement: str) -> str:
-        text = self[statement] = _NAMES.sub(_PREFIX, statement)
+        text = self[statement] = re.sub(_NAMES, _PREFIX, statement)
         return text
 
 

@@ -9,7 +9,6 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
-import attrs
 import pytest
 
 from durable_queue import BlockingQueue
@@ -94,7 +93,7 @@ class Story:
         self._count()
         if not self._starts and self.runs and threading.current_thread() is self._worker_thread:
             return SimpleNamespace(returncode=1)
-        duty = BackgroundWorker(attrs.evolve(command, launched_at=SystemQueueClock().now().timestamp()))
+        duty = BackgroundWorker(command._replace(launched_at=SystemQueueClock().now().timestamp()))
         self.launched.append((duty, self.version))
         self._pool.submit(duty.report).result()
         return SimpleNamespace(returncode=0 if duty.has_ended else None)

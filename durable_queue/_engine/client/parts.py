@@ -4,7 +4,7 @@ Each part owns its state. Others may read its public attributes, but they change
 None of these parts runs a transaction. The writer and the public calls are given `ClientParts`, and drive them.
 """
 
-from __future__ import annotations
+# Without `from __future__ import annotations`, because a named tuple compiles each annotation that is a string.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
@@ -44,10 +44,10 @@ class Options(NamedTuple):
     hooks: Hooks
     failure_history: int
     random_fraction: Callable[[], float] | None
-    encryption: Keys | None
+    encryption: "Keys | None"
     converter: cattrs.Converter | None
     id_generator: Callable[[], str] | None
-    max_concurrent_tasks: int | AdaptiveConcurrency
+    max_concurrent_tasks: "int | AdaptiveConcurrency"
     has_default_slots: bool
     max_tasks_per_process: int | None
     process_initializer: Callable[[], object] | None

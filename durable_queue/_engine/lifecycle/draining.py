@@ -12,8 +12,9 @@ from durable_queue._engine.lifecycle.standstill import watching
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.methods.waits import Waits
-from durable_queue._states import DrainResult, RunState
+from durable_queue._states import RunState
 from durable_queue.errors import QueueStateError
+from durable_queue.health import DrainResult
 from durable_queue.storage import pages
 from durable_queue.tasks import CLAIMABLE_STATUSES, TaskStatus
 

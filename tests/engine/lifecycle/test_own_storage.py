@@ -120,7 +120,7 @@ PATIENCE = "durable_queue._engine.client.reminder.PATIENCE"
 
 
 async def end_of_reminder(queue):
-    if waiting := engine_of(queue).consumer.lifecycle.reminder._waiting:
+    if waiting := engine_of(queue).reminder._waiting:
         await waiting
 
 
