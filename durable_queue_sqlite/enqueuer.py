@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Collection
 from typing import TYPE_CHECKING, Any, TypeVar
 
-import durable_queue
+import durable_queue.transactional  # an annotation names the queues through the package, which loads them on request
 from durable_queue.storage import KeysInUse, TaskFilter
 from durable_queue.submission import (
     Submission,
