@@ -4,16 +4,14 @@ A short command loads only the modules that it uses. A service cannot wait until
 its installation may be deleted, or it may have run out of descriptors. So the rest is loaded when a queue starts, or
 else `DELAY` seconds after the first queue was made.
 
-A thread does that, so no event loop stalls. The thread is unknown to `threading`, so nobody joins it. It ends before a
-fork and at the exit, after the module that it is loading. Otherwise a child could find a module half loaded and locked.
-After a fork it begins again, in the parent and in the child.
+A hidden thread does that, so no event loop stalls. It ends before a fork and at the exit, after the modules that it is
+loading. Otherwise a child could find a module half loaded and locked. After a fork it begins again, in both processes.
 """
 
 # ruff: noqa: F401, PLC0415 - PyInstaller and Nuitka find a module only in an import statement
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import atexit
 import math
@@ -23,8 +21,8 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from pathlib import Path
 
+from durable_queue._util.hidden_thread import HiddenThread
 from durable_queue.clock import QueueClock, SystemQueueClock
 
 DELAY = 3.0
@@ -32,7 +30,7 @@ DELAY = 3.0
 
 _AT_ONCE = -math.inf
 
-_PATCHERS = ("freezegun", "gevent.monkey", "pytest", "unittest.mock")
+_PATCHERS = ("freezegun", "gevent.monkey", "pytest", "unittest")
 """A process with one of these loads the rest at once. A module that is imported during a patch would keep the patched
 function. Under gevent, ending the thread would also let other greenlets run in the middle of a fork."""
 
@@ -65,7 +63,7 @@ def _imports() -> Iterator[None]:
 
 
 class _Loader:
-    """The one thread of this process that loads the rest.
+    """Knows when this process loads the rest, and has one thread for that.
 
     Attributes:
         is_done: whether all is loaded.
@@ -77,63 +75,48 @@ class _Loader:
         self.lock = threading.RLock()
         self._clock = SystemQueueClock()
         self._due = math.inf
-        self._must_end = threading.Event()
-        self._ended: Future[int] | None = None
+        self._thread: HiddenThread | None = None
 
     @property
     def has_work(self) -> bool:
         """Whether a queue has asked for the rest, and that is not loaded yet."""
         return not self.is_done and self._due < math.inf
 
-    def load_within(self, seconds: float) -> Future[int] | None:
+    def load_within(self, seconds: float) -> Future[None] | None:
         """Have the loading begin by then, and return a future of the thread's end; None without a thread."""
         with self.lock:
             if (due := self._clock.monotonic() + seconds) < self._due:
                 self.end()
                 self._due = due
                 self.begin()
-            return self._ended
+            return None if self._thread is None else self._thread.ended
 
     def begin(self) -> None:
         """Begin the thread, if there is something to load and a time for that."""
-        if not self.has_work:
-            return
-        self._must_end, ended = threading.Event(), Future[int]()
-        ended.set_running_or_notify_cancel()
-        # Without a thread, as at the exit, each module is still loaded by the call that needs it.
-        with suppress(RuntimeError):
-            _thread.start_new_thread(self._run, (self._must_end, ended))
-            self._ended = ended
+        if self.has_work:
+            # Without a thread, as at the exit, each module is still loaded by the call that needs it.
+            with suppress(RuntimeError):
+                self._thread = HiddenThread(self._load_when_due)
 
     def end(self) -> None:
         """End the thread, and wait for that."""
         with self.lock:
-            ended, self._ended = self._ended, None
-            self._must_end.set()
-            if ended is None:
-                return
-            # Python warns at a fork while Linux still lists the thread, which it does for a moment after its end.
-            listed = Path(f"/proc/self/task/{ended.result()}")
-            for _ in range(100):
-                if not listed.exists():
-                    return
-                threading.Event().wait(0.0005)
+            thread, self._thread = self._thread, None
+            if thread is not None:
+                thread.end()
 
-    def _run(self, must_end: threading.Event, ended: Future[int]) -> None:
-        try:
-            while not (self.is_done or must_end.is_set()):
-                if (left := self._due - self._clock.monotonic()) > 0:
-                    must_end.wait(left)
-                    continue
-                try:
-                    self.is_done = not any(must_end.is_set() for _ in _imports())
-                except Exception:  # noqa: BLE001 - the call that needs a missing module raises the error again
-                    if self._due == _AT_ONCE:
-                        return
-                    # An installer may be at work, or no descriptor may be free.
-                    self._due = self._clock.monotonic() + DELAY
-        finally:
-            ended.set_result(threading.get_native_id())
+    def _load_when_due(self, thread: HiddenThread) -> None:
+        while not (self.is_done or thread.must_end):
+            if (left := self._due - self._clock.monotonic()) > 0:
+                thread.sleep(left)
+                continue
+            try:
+                self.is_done = not any(thread.must_end for _ in _imports())
+            except Exception:  # noqa: BLE001 - the call that needs a missing module raises the error again
+                if self._due == _AT_ONCE:
+                    return
+                # An installer may be at work, or no descriptor may be free.
+                self._due = self._clock.monotonic() + DELAY
 
 
 _loader = _Loader()
@@ -165,7 +148,7 @@ def load_rest_soon(clock: QueueClock) -> None:
 
 async def load_rest_aside() -> None:
     """Load the rest now, and let the event loop go on meanwhile."""
-    if (ended := _loader.load_within(_AT_ONCE)) is not None:
+    if not _has_patcher() and (ended := _loader.load_within(_AT_ONCE)) is not None:
         await asyncio.wrap_future(ended)
     # If the thread has failed, this raises its error. If a fork has ended it early, this loads what is left.
     load_rest()
@@ -182,7 +165,7 @@ def _before_fork() -> None:
 
 def _after_fork(*, may_begin: bool) -> None:
     try:
-        if may_begin:
+        if may_begin and not _has_patcher():
             _loader.begin()
         elif _loader.has_work:
             with suppress(Exception):

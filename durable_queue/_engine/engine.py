@@ -163,6 +163,9 @@ class Engine(Target):
 
     async def load_before_start(self, load: Callable[[], Awaitable[None]]) -> None:
         """Wait for the modules of a consumer. A later stop or close waits too, so it finds the start under way."""
+        if not self._loading.locked():
+            # An earlier lock may belong to another event loop.
+            self._loading = asyncio.Lock()
         async with self._loading:
             await load()
 

@@ -177,6 +177,7 @@ class BlockingQueue:
             engine.reminder.enable()
         self._variables = contextvars.copy_context()
         self._is_closed = False
+        self._stop_calls = 0
         self._thread: LoopThread | None = None
         self._finalizer: weakref.finalize[[LoopThread], BlockingQueue] | None = None
         self._is_shared = False  # whether more than one call has used the thread
@@ -216,8 +217,12 @@ class BlockingQueue:
         """
         queue = self.asynchronous
         # The pauses are outside the lock, so that other calls get their own errors at once.
+        stop_calls = self._stop_calls
         if engine_of(queue).options.may_live_on:
             load_rest()
+        if self._stop_calls != stop_calls:
+            # Another thread has called `stop` during the loading, and has found nothing to stop yet.
+            return
         thread = engine_of(queue).consumer.lifecycle.server_wait().retry_blocking(self._open)
         try:
             # Do not use the caller's context variables. A web application starts its queue inside the request of its
@@ -241,6 +246,7 @@ class BlockingQueue:
         deadline = Deadline(self._clock, check_optional_delay(grace, "grace"))
         # Only this thread sees its KeyboardInterrupt.
         engine_of(self.asynchronous).notice_stop()
+        self._stop_calls += 1
         queue, thread = self.asynchronous, self._thread
         if thread is None or not thread.is_open:
             return []

@@ -233,11 +233,12 @@ def test_a_mock_during_the_first_start_is_not_kept():
     """S13.26."""
     program = """
 import subprocess
+from unittest import mock
 with mock.patch("subprocess.Popen"), BlockingQueue("tasks.db"):
     pass
 print(sys.modules["durable_queue._util.subprocesses"].Popen is subprocess.Popen)
 """
-    assert printed_by(program, first="from unittest import mock") == ["True"]
+    assert printed_by(program, first="import unittest") == ["True"]
 
 
 def test_a_failed_loading_is_repeated():
@@ -257,3 +258,44 @@ until_loaded()
 print(CONSUMER in sys.modules)
 """
     assert printed_by(program) == ["failed", "True"]
+
+
+def test_a_stop_from_another_thread_during_the_first_start_is_not_lost():
+    program = """
+obstacle, queue = Obstacle(), BlockingQueue(MemoryQueueStorage())
+(starting := threading.Thread(target=queue.start)).start()
+obstacle.is_reached.wait()
+queue.stop()
+obstacle.go_on.set()
+starting.join()
+print(queue.run_state.value)
+"""
+    assert printed_by(program) == ["idle"]
+
+
+@needs_posix
+def test_the_waiting_thread_takes_no_signal_that_the_program_waits_for():
+    program = """
+import signal
+_loading.DELAY = 3600
+DurableQueue(MemoryQueueStorage(), start=False)
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+os.kill(os.getpid(), signal.SIGTERM)
+print(signal.sigwait([signal.SIGTERM]).name)
+"""
+    assert printed_by(program) == ["SIGTERM"]
+
+
+@needs_posix
+@pytest.mark.integration
+def test_gevent_may_patch_after_a_queue_was_made():
+    program = """
+_loading.DELAY = 3600
+queue = BlockingQueue("tasks.db", tasks=[double])
+with warnings.catch_warnings(action="ignore"):
+    from gevent import monkey
+    monkey.patch_all()
+with queue:
+    print(queue.result(queue.enqueue(double.bind(3))))
+"""
+    assert printed_by(program) == ["6"]
