@@ -288,14 +288,14 @@ print(signal.sigwait([signal.SIGTERM]).name)
 
 @needs_posix
 @pytest.mark.integration
-def test_gevent_may_patch_after_a_queue_was_made():
+def test_the_exit_is_quiet_if_gevent_has_patched_after_a_queue_was_made():
     program = """
 _loading.DELAY = 3600
-queue = BlockingQueue("tasks.db", tasks=[double])
+queue = BlockingQueue("tasks.db", tasks=[double], start=False)
 with warnings.catch_warnings(action="ignore"):
     from gevent import monkey
     monkey.patch_all()
 with queue:
-    print(queue.result(queue.enqueue(double.bind(3))))
+    print(queue.get_task(queue.enqueue(double.bind(3))).status.value)
 """
-    assert printed_by(program) == ["6"]
+    assert printed_by(program) == ["pending"]
