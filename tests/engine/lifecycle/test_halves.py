@@ -83,3 +83,16 @@ async def test_a_client_logs_a_task_that_fails_at_its_enqueue(caplog):
     assert [(record.task_id, "failed" in record.message) for record in caplog.records] == [(task_id, True)]
     assert engine_of(client).consumer_if_made is None
     await client.close()
+
+
+async def test_a_client_that_cancels_the_run_of_a_schedule_plans_the_next_one():
+    """The consumer's half does that, so it has to be there before the transaction is decided."""
+    declaring = make(storage := MemoryQueueStorage())
+    schedule = await declaring.schedule("hourly", gated.bind(), every=3600)
+    await declaring.close()
+    client = make(storage)
+
+    assert await client.cancel(schedule.task_id)
+
+    assert [one.task_id != schedule.task_id for one in await client.schedules()] == [True]
+    await client.close()
