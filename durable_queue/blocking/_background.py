@@ -104,7 +104,8 @@ class BackgroundWorker(Duty):
         return self._has_ended
 
     def as_seen(self, holder: Consumer | None) -> Consumer | None:
-        return self._state.as_seen(holder)
+        holder, _ = self._state.look_at(holder)
+        return holder
 
     async def obey(self, stop: Callable[[timedelta | None], Awaitable[object]]) -> None:
         last_stop, stops = self._command.last_stop, []

@@ -85,9 +85,8 @@ class Launch:
 
     def run(self) -> None:
         """Return once a worker will find the stored tasks, or the time is over."""
-        holder = self._state.as_seen(self._find_holder())
-        facts = self._state.facts_of(holder)
-        if facts and not self._state.is_dismissed(holder):
+        holder, facts = self._state.look_at(self._find_holder())
+        if facts and not self._state.is_dismissed(facts):
             self._warn_if_elsewhere(facts)
         # A task may call the tool. Its worker then sees to a successor itself, unless it is meant to stop.
         if runs_tasks(holder) or (facts and str(self._database) in _started_for()):
@@ -128,7 +127,8 @@ class Launch:
             threading.Event().wait(_POLL_SECONDS)
 
     def _has_worker(self) -> bool:
-        return runs_tasks(self._state.as_seen(self._find_holder())) or self._has_report()
+        holder, _ = self._state.look_at(self._find_holder())
+        return runs_tasks(holder) or self._has_report()
 
     def _has_report(self) -> bool:
         return self._state.reports() > self._reports
@@ -187,6 +187,11 @@ def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: t
             turn.release()
         return not is_free
 
+    def may_hold_lock() -> bool:
+        holder, facts = state.look_at(find_holder())
+        # A holder has no `since` while it writes or erases its note.
+        return holder is not None and (holder.since is None or state.is_dismissed(facts))
+
     # A worker passes from the turn to the consumer lock and back, so it could slip through two looks.
     was_running = _has_worker(state, find_holder) or is_starting() or _has_worker(state, find_holder)
     state.request_stop(grace)
@@ -194,8 +199,7 @@ def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: t
     if str(database) not in _started_for():
         while is_starting():
             threading.Event().wait(_POLL_SECONDS)
-        # A holder has no `since` while it writes its note.
-        while (holder := find_holder()) and (holder.since is None or state.is_dismissed(holder)):
+        while may_hold_lock():
             threading.Event().wait(_POLL_SECONDS)
     return was_running
 
@@ -203,9 +207,10 @@ def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: t
 def _has_worker(state: WorkerState, find_holder: Callable[[], Consumer | None]) -> bool:
     """Return whether a background worker holds the consumer lock, and raise if another kind of consumer does."""
     for _ in range(_LOOKS):
-        if (holder := find_holder()) is None or holder.is_borrowed:
+        holder, facts = state.look_at(find_holder())
+        if holder is None or holder.is_borrowed:
             return False
-        if state.facts_of(holder):
+        if facts:
             return True
         # The note is missing for a moment, just after the lock was taken and just before it is released.
         threading.Event().wait(_POLL_SECONDS)

@@ -104,20 +104,28 @@ class WorkerState:
         """Return a context in which this process shows these facts whenever it holds the consumer lock."""
         return noting_worker(str(self._database), facts._asdict())
 
-    def facts_of(self, holder: Consumer | None) -> WorkerFacts | None:
-        """Return the facts of the holder of the consumer lock. Return None if it has none, or has just gone."""
-        noted = None if holder is None else FileConsumerLock(str(self._database)).worker_in_note(holder)
+    def look_at(self, holder: Consumer | None) -> tuple[Consumer | None, WorkerFacts | None]:
+        """Return the holder of the consumer lock as its note shows it now, and its facts if it is a worker.
+
+        A dismissed worker is shown as stopping, although it may not have noticed the request yet. A holder that has
+        just gone is shown without `since`.
+        """
+        if holder is None or holder.since is None:
+            return holder, None
+        # Both must come from one read. A worker that goes between two reads would look like a running consumer
+        # of another kind, and the tasks would be left to it.
+        holder, noted = FileConsumerLock(str(self._database)).read_holder_and_facts()
+        if noted is None:
+            return holder, None
         # The worker may be another release, with more or fewer facts.
-        return None if noted is None else WorkerFacts(*(noted.get(name, "") for name in WorkerFacts._fields))
+        facts = WorkerFacts(*(noted.get(name, "") for name in WorkerFacts._fields))
+        if self.is_dismissed(facts):
+            holder = attrs.evolve(holder, is_stopping=True)
+        return holder, facts
 
-    def is_dismissed(self, holder: Consumer | None) -> bool:
-        """Whether the holder of the consumer lock is a worker that has to stop."""
-        facts = self.facts_of(holder)
+    def is_dismissed(self, facts: WorkerFacts | None) -> bool:
+        """Whether these are the facts of a worker that has to stop."""
         return facts is not None and self.stop_after(facts.last_stop) is not None
-
-    def as_seen(self, holder: Consumer | None) -> Consumer | None:
-        """Return a dismissed holder as stopping, although it may not have noticed the request yet."""
-        return attrs.evolve(holder, is_stopping=True) if holder and self.is_dismissed(holder) else holder
 
     def _read(self) -> bytes:
         with open_beside(self._database, ".worker", "rb") as file:

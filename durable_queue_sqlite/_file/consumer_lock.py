@@ -138,10 +138,10 @@ class FileConsumerLock:
                 return None
         return holder
 
-    def worker_in_note(self, holder: Consumer) -> Mapping[str, str] | None:
-        """Return what a holder has given to `noting_worker`. Return None if it has not, or has just gone."""
+    def read_holder_and_facts(self) -> tuple[Consumer, Mapping[str, str] | None]:
+        """Return the holder that the note names, and what it has given to `noting_worker`, from one read."""
         note = self._load_note()
-        return note.get(_WORKER) if note.get("pid") == holder.pid else None
+        return Consumer.from_json(note), note.get(_WORKER)
 
     def _file_holder(self) -> Consumer | None:
         try:

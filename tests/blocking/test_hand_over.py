@@ -5,6 +5,7 @@ A launched worker reports at once, as if its process had begun, and does its wor
 
 import asyncio
 import itertools
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -20,6 +21,7 @@ from durable_queue.blocking._worker_command import WorkerCommand
 from durable_queue.blocking._worker_state import WorkerState
 from durable_queue.clock import SystemQueueClock
 from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file.consumer_lock import _NOTE_AT, FileConsumerLock
 from tests.helpers.support import Work
 from tests.helpers.waiting import DEADLINE
 
@@ -222,3 +224,53 @@ def test_a_worker_that_is_not_outdated_sees_a_stop_before_its_next_claim(make_st
     story.add()
     story.work(story.stop)
     assert story.runs == [(1, 1)]
+
+
+def lock_as_worker(story):
+    """Add a task, and return the consumer lock of its worker. That worker does nothing but hold the lock."""
+    story.add()
+    duty, _ = story.launched.pop()
+    story.calls.pop().result(DEADLINE)
+    lock = FileConsumerLock(str(story.file))
+    with duty.on_duty():
+        lock.acquire()
+    return lock
+
+
+def after_reads_of_note(monkeypatch, actions):
+    """Call ``actions[n]`` just after the note in the consumer lock has been read for the nth time."""
+    load_note, reads = FileConsumerLock._load_note, itertools.count(1)
+
+    def load_and_act(lock):
+        note = load_note(lock)
+        if action := actions.get(next(reads)):
+            action()
+        return note
+
+    monkeypatch.setattr(FileConsumerLock, "_load_note", load_and_act)
+
+
+@pytest.mark.parametrize("read", range(1, 9))
+def test_an_add_is_not_left_to_a_dismissed_worker_that_is_just_going(make_story, monkeypatch, read):
+    """S13.22: the first reads are those of `ensure_worker`, and the later ones those of the new worker."""
+    story = make_story()
+    lock = lock_as_worker(story)
+    WorkerState(story.file).request_stop(None)
+    after_reads_of_note(monkeypatch, {read: lock.release})
+    story.add()
+    story.work(lambda: None)
+    assert story.tool.counts()["completed"] == 2
+
+
+@pytest.mark.parametrize("read", range(1, 6))
+def test_a_stop_waits_for_a_worker_that_has_erased_its_note_and_still_has_the_lock(
+    make_story, monkeypatch, read
+):
+    """S13.22."""
+    story = make_story()
+    lock = lock_as_worker(story)
+    after_reads_of_note(
+        monkeypatch, {read: lambda: os.truncate(f"{story.file}.lock", _NOTE_AT), read + 3: lock.release}
+    )
+    story.tool.stop_worker()
+    assert not lock.is_held
