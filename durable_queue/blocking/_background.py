@@ -104,7 +104,7 @@ class BackgroundWorker(Duty):
         return self._has_ended
 
     def as_seen(self, holder: Consumer | None) -> Consumer | None:
-        holder, _ = self._state.look_at(holder)
+        holder, _ = self._state.reread_holder(holder)
         return holder
 
     async def obey(self, stop: Callable[[timedelta | None], Awaitable[object]]) -> None:

@@ -85,7 +85,7 @@ class Launch:
 
     def run(self) -> None:
         """Return once a worker will find the stored tasks, or the time is over."""
-        holder, facts = self._state.look_at(self._find_holder())
+        holder, facts = self._state.reread_holder(self._find_holder())
         if facts and not self._state.is_dismissed(facts):
             self._warn_if_elsewhere(facts)
         # A task may call the tool. Its worker then sees to a successor itself, unless it is meant to stop.
@@ -127,7 +127,7 @@ class Launch:
             threading.Event().wait(_POLL_SECONDS)
 
     def _has_worker(self) -> bool:
-        holder, _ = self._state.look_at(self._find_holder())
+        holder, _ = self._state.reread_holder(self._find_holder())
         return runs_tasks(holder) or self._has_report()
 
     def _has_report(self) -> bool:
@@ -187,8 +187,8 @@ def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: t
             turn.release()
         return not is_free
 
-    def may_hold_lock() -> bool:
-        holder, facts = state.look_at(find_holder())
+    def must_wait_for_holder() -> bool:
+        holder, facts = state.reread_holder(find_holder())
         # A holder has no `since` while it writes or erases its note.
         return holder is not None and (holder.since is None or state.is_dismissed(facts))
 
@@ -199,7 +199,7 @@ def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: t
     if str(database) not in _started_for():
         while is_starting():
             threading.Event().wait(_POLL_SECONDS)
-        while may_hold_lock():
+        while must_wait_for_holder():
             threading.Event().wait(_POLL_SECONDS)
     return was_running
 
@@ -207,7 +207,7 @@ def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: t
 def _has_worker(state: WorkerState, find_holder: Callable[[], Consumer | None]) -> bool:
     """Return whether a background worker holds the consumer lock, and raise if another kind of consumer does."""
     for _ in range(_LOOKS):
-        holder, facts = state.look_at(find_holder())
+        holder, facts = state.reread_holder(find_holder())
         if holder is None or holder.is_borrowed:
             return False
         if facts:

@@ -104,7 +104,7 @@ class WorkerState:
         """Return a context in which this process shows these facts whenever it holds the consumer lock."""
         return noting_worker(str(self._database), facts._asdict())
 
-    def look_at(self, holder: Consumer | None) -> tuple[Consumer | None, WorkerFacts | None]:
+    def reread_holder(self, holder: Consumer | None) -> tuple[Consumer | None, WorkerFacts | None]:
         """Return the holder of the consumer lock as its note shows it now, and its facts if it is a worker.
 
         A dismissed worker is shown as stopping, although it may not have noticed the request yet. A holder that has

@@ -139,7 +139,10 @@ class FileConsumerLock:
         return holder
 
     def read_holder_and_facts(self) -> tuple[Consumer, Mapping[str, str] | None]:
-        """Return the holder that the note names, and what it has given to `noting_worker`, from one read."""
+        """Return the holder that the note names, and what it has given to `noting_worker`, from one read.
+
+        This does not check the lock. Without a note, the holder is an empty `Consumer`.
+        """
         note = self._load_note()
         return Consumer.from_json(note), note.get(_WORKER)
 

@@ -14,4 +14,5 @@ def is_leaving(holder: Consumer | None) -> bool:
 def runs_tasks(holder: Consumer | None) -> bool:
     """Whether the holder of the lock will run a new task."""
     # `since` is None just after the lock was taken, when nobody can tell whether it is only borrowed.
+    # It is also None while the holder releases the lock.
     return holder is not None and holder.since is not None and not (holder.is_borrowed or is_leaving(holder))

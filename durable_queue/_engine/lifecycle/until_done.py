@@ -44,7 +44,7 @@ class Duty(ABC):
 
     @abstractmethod
     def as_seen(self, holder: Consumer | None) -> Consumer | None:
-        """Return the holder of the consumer lock, as stopping if it was told to stop."""
+        """Return the holder of the consumer lock as it is now, and as stopping if it was told to stop."""
 
     @abstractmethod
     async def obey(self, stop: Callable[[timedelta | None], Awaitable[object]]) -> None:
