@@ -1,4 +1,4 @@
-"""An add or a stop before each operation of a worker's restart, in one process and without timing.
+"""An add or a stop at each moment of a worker's restart or end, in one process and without timing.
 
 A launched worker reports at once, as if its process had begun, and does its work after its predecessor has returned.
 """
@@ -37,7 +37,7 @@ class Story:
         self.countdown, self.action = -1, None
         self.runs, self.calls, self.launched = [], [], []
         self._pool, self._patch, self._starts = pool, patch, starts
-        self._has_settled = threading.Event()
+        self._caller = threading.local()
         self._worker_thread = None
         self.edit()
         self.tool = self._queue(SqliteQueueStorage(self.file, synchronous="NORMAL"))
@@ -101,15 +101,21 @@ class Story:
         return SimpleNamespace(returncode=0 if duty.has_ended else None)
 
     def _begin(self, method, *arguments):
-        self._has_settled = has_settled = threading.Event()
-        self.calls.append(call := self._pool.submit(method, *arguments))
+        has_settled = threading.Event()
+
+        def run():
+            # Each call has its own event, because an earlier call may still be polling.
+            self._caller.has_settled = has_settled
+            return method(*arguments)
+
+        self.calls.append(call := self._pool.submit(run))
         call.add_done_callback(lambda _: has_settled.set())
         assert has_settled.wait(DEADLINE)
 
     def _settling(self, method):
         def settling(*arguments):
             answer = method(*arguments)
-            self._has_settled.set()
+            self._caller.has_settled.set()
             return answer
 
         return settling
@@ -220,57 +226,55 @@ def test_a_worker_that_is_not_outdated_sees_a_stop_before_its_next_claim(make_st
     """S13.22: also between two looks for requests."""
     monkeypatch.setattr(_background, "_STOP_POLL_SECONDS", DEADLINE)
     story = make_story()
+    story.tool.enqueue(Work(1))
     story.add()
-    story.add()
+    story.calls[-1].result(DEADLINE)
     story.work(story.stop)
     assert story.runs == [(1, 1)]
 
 
-def lock_as_worker(story):
-    """Add a task, and return the consumer lock of its worker. That worker does nothing but hold the lock."""
+@pytest.fixture(params=range(1, 9), ids="read {}".format)
+def story_with_leaving_worker(request, make_story, monkeypatch):
+    """A story with one task, whose worker does nothing but hold the consumer lock and release it.
+
+    The worker erases its note just after the nth read of that note. The first four reads are those of `ensure_worker`
+    or the first looks of `stop_worker`. The others are those of a loop that waits for the lock.
+    """
+    story = make_story()
     story.add()
-    duty, _ = story.launched.pop()
     story.calls.pop().result(DEADLINE)
-    lock = FileConsumerLock(str(story.file))
+    duty, _ = story.launched.pop()
+    story.lock = FileConsumerLock(str(story.file))
     with duty.on_duty():
-        lock.acquire()
-    return lock
-
-
-def after_reads_of_note(monkeypatch, actions):
-    """Call ``actions[n]`` just after the note in the consumer lock has been read for the nth time."""
+        story.lock.acquire()
     load_note, reads = FileConsumerLock._load_note, itertools.count(1)
 
-    def load_and_act(lock):
-        note = load_note(lock)
-        if action := actions.get(next(reads)):
-            action()
+    def load_and_leave(lock):
+        note, read = load_note(lock), next(reads)
+        if read == request.param:
+            os.truncate(f"{story.file}.lock", _NOTE_AT)
+        # One look takes up to two reads. A caller that does not look again must find the lock still held.
+        elif read == request.param + 3:
+            story.lock.release()
         return note
 
-    monkeypatch.setattr(FileConsumerLock, "_load_note", load_and_act)
+    monkeypatch.setattr(FileConsumerLock, "_load_note", load_and_leave)
+    yield story
+    story.lock.release()
 
 
-@pytest.mark.parametrize("read", range(1, 9))
-def test_an_add_is_not_left_to_a_dismissed_worker_that_is_just_going(make_story, monkeypatch, read):
-    """S13.22: the first reads are those of `ensure_worker`, and the later ones those of the new worker."""
-    story = make_story()
-    lock = lock_as_worker(story)
-    WorkerState(story.file).request_stop(None)
-    after_reads_of_note(monkeypatch, {read: lock.release})
+def test_an_add_is_not_left_to_a_dismissed_worker_that_is_releasing_the_lock(story_with_leaving_worker):
+    """S13.20, S13.22."""
+    story = story_with_leaving_worker
+    ORIGINALS["request_stop"](WorkerState(story.file), None)
     story.add()
     story.work(lambda: None)
     assert story.tool.counts()["completed"] == 2
 
 
-@pytest.mark.parametrize("read", range(1, 6))
-def test_a_stop_waits_for_a_worker_that_has_erased_its_note_and_still_has_the_lock(
-    make_story, monkeypatch, read
-):
+def test_a_stop_waits_for_a_worker_that_is_releasing_the_lock(story_with_leaving_worker):
     """S13.22."""
-    story = make_story()
-    lock = lock_as_worker(story)
-    after_reads_of_note(
-        monkeypatch, {read: lambda: os.truncate(f"{story.file}.lock", _NOTE_AT), read + 3: lock.release}
-    )
-    story.tool.stop_worker()
-    assert not lock.is_held
+    story = story_with_leaving_worker
+    story.stop()
+    story.calls[-1].result(DEADLINE)
+    assert not story.lock.is_held
