@@ -2,12 +2,13 @@
 
 import asyncio
 import sqlite3
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pytest
 
 from durable_queue import DurableQueue, SchemaTooNewError, StorageError, TaskStatus
 from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage
+from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._operations import maintenance
 from durable_queue_sqlite._sql import schema
 from durable_queue_sqlite._sql.schema import with_prefix
@@ -170,19 +171,42 @@ async def test_compact_is_left_to_the_application(app):
             await storage.compact()
 
 
-@pytest.mark.slow
-async def test_a_copy_comes_to_its_end_while_others_write(app, monkeypatch):
+async def test_a_copy_comes_to_its_end_although_a_write_follows_each_step(app, monkeypatch):
     """S2.1: without a log a write begins it anew, but only once."""
+    copied_pages = []
+
+    class Disturbed(sqlite3.Connection):
+        def backup(self, target, *, pages, progress):
+            def write_after_step(status, remaining, total):
+                progress(status, remaining, total)
+                copied_pages.append(total - remaining)
+                assert len(copied_pages) < 2 * total, "the copy does not end"
+                with other_connection(app) as database, suppress(sqlite3.OperationalError):
+                    database.execute("PRAGMA busy_timeout = 0")
+                    database.execute("INSERT INTO orders VALUES (1)")
+
+            super().backup(target, pages=1, progress=write_after_step)
+
+    async with SqliteQueueStorage(app, shared=True) as storage:
+        with monkeypatch.context() as patch:
+            patch.setattr(opening, "connect", lambda path, mode: Disturbed(path, isolation_level=None))
+            await storage.backup(app.with_name("copy.db"))
+
+    has_log = execute(app, "PRAGMA journal_mode") == [("wal",)]
+    beginnings = copied_pages.count(1)
+    assert beginnings == (1 if has_log else 2)
+
+
+@pytest.mark.slow
+async def test_a_copy_is_whole_although_the_queue_writes_meanwhile(app, monkeypatch):
+    """S2.1."""
     monkeypatch.setattr(maintenance, "_PAGES_PER_COPY", 10)
     copy = app.with_name("copy.db")
     async with SqliteQueueStorage(app, shared=True) as storage:
         await storage.save(task("large", payload={"x": "x" * 12_000_000}))
         copying = asyncio.ensure_future(storage.backup(copy))
-        for number in range(1000):
+        for number in range(50):
             await storage.save(task(f"{number}"))
-            if copying.done():
-                break
-        assert copying.done()
         await copying
 
     assert execute(copy, "SELECT * FROM tasks") == [("tidy up",)]
