@@ -64,7 +64,7 @@ class TaskStatus(Enum):
     CANCELLED = "cancelled"
     """The task was cancelled on request or because of a dependency, or has expired."""
 
-    # Every transaction looks statuses up in dicts and sets. A `__hash__` in Python would add 2 % to the cost of a task,
+    # Every transaction looks statuses up in dicts and sets. A `__hash__` in Python would slow each of those lookups,
     # so each member keeps a built-in method in a slot of that name.
     if TYPE_CHECKING:
         # Type checkers understand neither the slot nor an enum with `__init__`.
@@ -694,7 +694,7 @@ def _format_utc(instant: datetime) -> str:
 def to_micros(instant: datetime) -> int:
     """Return an instant as whole microseconds since 1970, exactly."""
     span = instant - EPOCH
-    # Dividing one timedelta by another takes twice as long, and every write comes here.
+    # Dividing one timedelta by another is slower, and every write comes here.
     return (span.days * 86_400 + span.seconds) * 1_000_000 + span.microseconds
 
 

@@ -132,7 +132,7 @@ def decode(text: str) -> Any:
         PayloadError: the text is not JSON; the message does not repeat it.
     """
     try:
-        # The search for a single character is thirty times as fast.
+        # The search for a single character is faster than that for the whole mark.
         if "$" in text and _MARK_BEGINNING in text:
             # No string can hold a mark, because its quotes would be escaped.
             for name in _NOT_FINITE:
@@ -208,7 +208,7 @@ def _plain(value: Any) -> Any:
 
 
 def _quoted_by_replacing(string: str) -> str:
-    """Return the JSON of a string. For long ASCII text, replacing takes a third of the time of the json module."""
+    """Return the JSON of a string. For long ASCII text, replacing is faster than the json module."""
     if len(string) < _LONG_STRING or not string.isascii():
         return _quoted(string)
     for character, escape in _ESCAPES:
@@ -233,8 +233,7 @@ def _make_encoder(
         return encoder.iterencode
 
 
-# The json module would build these on every call, which costs more than converting a small payload: up to 9% of the
-# instructions of an enqueue.
+# The json module would build these on every call, which costs more than converting a small payload.
 _chunks = _make_encoder(sort_keys=False)
 _chunks_of_long_strings = _make_encoder(sort_keys=False, quoted=_quoted_by_replacing)
 _sorted_chunks = _make_encoder(sort_keys=True)
