@@ -176,7 +176,13 @@ class DurableQueue(QueueBase):
     """A persistent queue of tasks with dependencies, for programs that use asyncio.
 
     ``async with`` starts the queue and closes it. Most programs need only the options `tasks` and
-    `max_concurrent_tasks`.
+    `max_concurrent_tasks`, and five methods:
+
+    * `enqueue` stores a call as a task, and returns its id.
+    * `result` waits for the result of a task.
+    * `cancel` cancels a task.
+    * `retry` runs a failed or cancelled task again.
+    * `explain` says why a task does not run.
 
     The queue belongs to the event loop that first uses it, until it is stopped. A call from another loop raises
     `QueueStateError`. From another thread, use `asyncio.run_coroutine_threadsafe`.
@@ -1751,8 +1757,8 @@ class DurableQueue(QueueBase):
     async def health(self) -> durable_queue.QueueHealth:
         """Return the queue's state and load, as a `QueueHealth`.
 
-        This also works while the storage fails, and the counts of tasks are then None. SQLite takes about 0.2 s to
-        count a million unfinished tasks, and other calls wait meanwhile.
+        This also works while the storage fails, and the counts of tasks are then None. On SQLite, other calls wait
+        while the unfinished tasks are counted.
         """
         from durable_queue._engine.methods.health import Health, whole_health
 

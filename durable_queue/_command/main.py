@@ -16,8 +16,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         arguments: the arguments after the program's name; `sys.argv` by default.
 
     Returns:
-        The exit status; see ``run-shell-commands.md``, ``run-a-service.md`` and ``operating-a-queue.md`` in
-        ``docs/reference``.
+        The exit status; see ``--help`` and ``docs/reference/command.md``.
     """
     words = sys.argv[1:] if arguments is None else arguments
     parser = Parser.for_words(words)

@@ -20,7 +20,26 @@ from durable_queue.django._transactions import find_record, submit
 
 
 class Backend(ConfiguredBackend):
-    """The backend to name in the setting ``TASKS``. Django makes it, and calls its methods."""
+    """The backend to name in the setting ``TASKS``. A site has one queue, so only one entry can use it.
+
+    Its ``OPTIONS`` are the arguments of `DurableQueue`, except ``storage``, ``start``, ``standby`` and
+    ``resolve_type``. Five have other defaults: ``max_concurrent_tasks`` is 4, ``stop_grace`` 8 seconds, ``retention``
+    7 days, ``failure_history`` 10, and ``log_tracebacks`` True.
+
+    These options say where the queue is. Stored tasks do not move when you change them.
+
+    * ``database``: the alias in ``DATABASES`` whose transactions an enqueue follows; ``"default"`` by default.
+    * ``path``: a file for the queue, even if the database is PostgreSQL. A relative path begins at ``BASE_DIR``.
+    * ``shared``: True puts the queue into Django's SQLite file, so that a task is committed with your rows.
+    * ``schema``: the queue's schema on PostgreSQL.
+    * ``dsn``: the direct address of the same database, if Django connects through a pooler in transaction mode.
+
+    The backend has two more options:
+
+    * ``defaults``: options for every Django task that does not set them, such as ``{"retries": 3}``. Functions with
+      the queue's own ``@task`` do not get them.
+    * ``show_payloads``: False hides arguments, results and error messages in the dashboard.
+    """
 
     supports_async_task = True
     supports_defer = True

@@ -109,6 +109,12 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
         function: the function. While it runs as a task, `TaskContext.current` returns its context.
         options: `DurableQueue.register` explains each option and gives its default.
 
+            * After a failure: ``retries``, ``retry_policy``, ``retry_if``, ``retry_delay``, ``rerun_interrupted``.
+            * To skip a repeated call: ``cache``, ``cache_by``.
+            * When a task may start: ``max_concurrent``, ``rate_limit``, ``limit_by``, ``requires``, ``defer_on``.
+            * Where and how long it runs: ``run_in``, ``timeout``.
+            * When you change the function: ``type``, ``version``, ``migrate``, ``replace``.
+
     Raises:
         TypeError: an option is unknown. Or `function` is not a function, is a generator function, or has a parameter
             for the `TaskContext`.

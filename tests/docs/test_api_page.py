@@ -53,6 +53,10 @@ def test_every_option_of_task_is_explained():
     assert RegisterOptions.__optional_keys__ <= explained
 
 
+def test_the_help_of_task_names_every_option():
+    assert RegisterOptions.__optional_keys__ <= set(re.findall(r"``(\w+)``", inspect.getdoc(task)))
+
+
 def test_no_page_cites_a_clause():
     """The numbered rules are for maintainers, and a user should not need them."""
     text = "".join(page.read_text("utf-8") for page in API.glob("*.md"))
