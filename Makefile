@@ -99,7 +99,7 @@ soak: $(TEST_READY) ## Run everything at once for a minute and look for growth
 	@$(BIN)/python -m tests.stress.soak --seconds $(SECONDS) $(if $(WRITE),--write) $(if $(FOLDER),--folder "$(FOLDER)")
 
 # Some of it: `make bench ONLY="everyday latency"`. A trial of a few minutes: `make bench QUICK=1`.
-# On another disk: `make bench FOLDER=/mnt/disk`. All of it into docs/explanation/performance.md: `make bench WRITE=1`.
+# On another disk: `make bench FOLDER=/mnt/disk`. All of it into the pages Speed and Benchmarks: `make bench WRITE=1`.
 bench: $(BENCH_READY) ## Measure speed and scale beside other queues
 	@$(BENCH_VENV)/bin/python -m tests.stress.benchmarks $(ONLY) $(if $(QUICK),--quick) $(if $(WRITE),--write) \
 		$(if $(FOLDER),--folder "$(FOLDER)")

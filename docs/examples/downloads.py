@@ -1,4 +1,8 @@
-"""A download manager without its window; `downloads_qt.py` and `downloads_tk.py` add one each."""
+"""A download manager without its window; `downloads_qt.py` and `downloads_tk.py` add one each.
+
+Closing the window gives the running downloads a minute. They are requeued at once if the user also closes the small
+window that says so, or logs out. They go on after the computer has slept, if their connections have survived.
+"""
 
 import asyncio
 from collections.abc import Awaitable
@@ -34,7 +38,11 @@ FINISHING = "Finishing... Close this window to interrupt the downloads."
 
 @task
 def show() -> None:
-    """Stand for a message from a second instance to the first, which deletes the task before it is due."""
+    """Stand for a message from a second instance to the first, which deletes the task before it is due.
+
+    The first instance then raises its window, and the second exits. If the first is closing, the message stays, and
+    the second takes over. A task that has to run would not do: it cannot start while the queue is paused or busy.
+    """
 
 
 def migrate(payload: dict[str, Any], _version: int) -> dict[str, Any]:
@@ -49,7 +57,11 @@ def part_of(task_id: str) -> Path:
 
 @task(version=2, migrate=migrate)
 def download(url: str) -> str:
-    """Save a URL in the current folder and return the file's name. This runs in a thread, so it may block."""
+    """Save a URL in the current folder and return the file's name. This runs in a thread, so it may block.
+
+    After a pause, this is called again, and asks for the rest of its partial file. It fails if the file has changed
+    on the server meanwhile. A retry then fetches the whole file.
+    """
     context = TaskContext.current()
     part, request = part_of(context.task_id), Request(url)
     if part.exists():
@@ -78,7 +90,7 @@ def download(url: str) -> str:
 
 
 def status_of(task: StoredTask) -> str:
-    """Return the word for the column "Status"."""
+    """Return the word for the column "Status". A hold does not change a task's own status."""
     if task.hold_reason == "requested" and not task.status.is_terminal:
         return "pausing" if task.status == "running" else "paused"
     return str(task.status)
@@ -113,7 +125,14 @@ class Downloads:
         queue.register(show)
 
     async def run(self, urls: list[str]) -> None:
-        """Add the URLs, then return when the queue is closed or another instance has shown its window."""
+        """Add the URLs, then return when the queue is closed or another instance has shown its window.
+
+        This subscribes first, and reads the whole list after each burst of events. The list therefore stays correct
+        if events are missed, or if another process adds tasks.
+
+        The list is shown before the start. After a crash, `start` has to write, so it fails on a full disk. Even
+        opening the database can fail then, because SQLite needs 32 KiB for a file beside it.
+        """
         with suppress(QueueClosedError), self.queue.subscribe() as events:
             while True:
                 try:
@@ -152,6 +171,7 @@ class Downloads:
     async def _read_rows(self) -> list[StoredTask]:
         tasks = await self.queue.get_tasks(type="download", newest_first=True, limit=100)
         tasks.sort(key=lambda task: 0 if task.status.is_terminal else -task.priority)
+        # Unlike the arguments, the name has the same form in the tasks of every release.
         self.rows = {task.id: (task.name or task.id, status_of(task), self._details(task)) for task in tasks}
         return tasks
 

@@ -1,4 +1,8 @@
-"""A download manager in Qt, with the queue in Qt's event loop: ``python downloads_qt.py [URL ...]``."""
+"""A download manager in Qt, with the queue in Qt's event loop: ``python downloads_qt.py [URL ...]``.
+
+With qasync, an ``async`` task function may use widgets, but must not block. A plain function still runs in a thread.
+Do not ignore the close event to keep the window open. That also cancels ``quit``, which Qt calls at a log-out.
+"""
 
 import asyncio
 import gc

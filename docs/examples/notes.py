@@ -16,16 +16,19 @@ TWICE_A_MINUTE = RetryPolicy.fixed(max_attempts=10_000, delay=30)
 
 @task(retry_policy=TWICE_A_MINUTE, retry_if=lambda error: getattr(error, "code", 503) in BUSY)
 def upload(text: str) -> None:
+    # The address is no argument, or a task would keep retrying an address that the user has since corrected.
     request = Request(sys.argv[1], text.encode(), {"Content-Type": "text/plain"}, method="PUT")
     urlopen(request, timeout=30).close()
 
 
 async def save(queue: DurableQueue, text: str) -> None:
+    # Await nothing before the enqueue, because closing the queue would cancel this coroutine there.
     with DRAFT.open("wb") as file:
         file.write(text.encode())
         file.flush()
         os.fsync(file.fileno())
     DRAFT.replace(NOTE)  # a crash leaves the old text or the new one, never a part
+    # With several notes, give each its own key. Pass that key as `group` too, and filter by it in `describe`.
     await queue.enqueue(upload.bind(text), deduplication_key="note", replace=True, delay=3, max_delay=60)
 
 

@@ -1,4 +1,8 @@
-"""For the lifespan of an ASGI application whose queue is on a database server."""
+"""For the lifespan of an ASGI application whose queue is on a database server.
+
+Make ``storage = PostgresQueueStorage(address)`` in the lifespan, and give it to the queue. Then write
+``async with running(storage, queue)`` in place of ``async with queue``.
+"""
 # ruff: noqa: BLE001, TRY300, TRY400
 
 import asyncio

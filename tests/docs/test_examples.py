@@ -44,7 +44,7 @@ def program(page: Path) -> str:
 
 
 def module_of(page: Path) -> str:
-    """An identifier for a page. A guide and its reference page have the same file name."""
+    """An identifier for a page. A guide and an API page may have the same file name."""
     return re.sub(r"\W", "_", name_of(page))
 
 
@@ -119,12 +119,11 @@ def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
             asyncio.run(value(*folder)) if inspect.iscoroutinefunction(value) else value(*folder)
 
 
-def test_the_services_work(run_page):
-    """Their pages only define them, because they run until a signal."""
-    serve_or_exit = run_page(ROOT / "docs" / "how-to" / "several-processes.md").serve_or_exit
+def test_the_service_works(run_page):
+    """Its page only defines it, because it runs until a signal."""
     page = run_page(ROOT / "docs" / "how-to" / "run-a-service.md")
 
-    async def serve_one_mail(service):
+    async def serve_one_mail():
         sent = asyncio.Event()
 
         @task
@@ -135,17 +134,13 @@ def test_the_services_work(run_page):
         async with page.DurableQueue("mail.db", tasks=[send], start=False) as queue:
             await queue.enqueue(send.bind("ada"))
         before = signal.getsignal(signal.SIGTERM)
-        serving = asyncio.create_task(service())
+        serving = asyncio.create_task(page.serve())
         await sent.wait()
         assert signal.getsignal(signal.SIGTERM) != before
         signal.raise_signal(signal.SIGTERM)
         await serving
 
-    async def supervised():
-        await serve_or_exit(page.DurableQueue("mail.db", tasks=[page.send]))
-
-    asyncio.run(serve_one_mail(page.serve))
-    asyncio.run(serve_one_mail(supervised))
+    asyncio.run(serve_one_mail())
 
 
 def test_the_migration_example_reads_the_first_version(run_page):

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.pages import PAGES, ROOT, anchors, links, name_of, prose_lines
+from tests.docs.pages import PAGES, ROOT, anchors, links, name_of
 
 GUIDES = [page for page in PAGES if page.parent.name == "how-to"]
 FOR_USERS = [page for page in PAGES if page.parent != ROOT and page.parent.name != "maintainers"]
@@ -45,27 +45,24 @@ def test_every_page_can_be_reached_from_the_readme() -> None:
     assert sorted(name_of(page) for page in set(PAGES) - reached) == []
 
 
-def test_the_readme_lists_the_pages_in_the_order_of_the_navigation() -> None:
-    """The overview of the API stands for its generated pages, and a guide for its page of special cases."""
-    navigation = re.findall(r'"([^"]+\.md)"', (ROOT / "zensical.toml").read_text("utf-8"))
-    _, _, contents = (ROOT / "README.md").read_text("utf-8").partition("\n## Documentation\n")
-    special_cases = {f"docs/reference/{guide.name}" for guide in GUIDES}
+def test_the_readme_links_to_every_page_for_users():
+    """The overview of the API stands for its generated pages."""
+    linked = {link.partition("#")[0] for link in links(ROOT / "README.md")}
 
-    assert re.findall(r"\(([^()]+\.md)\)", contents) == [
-        name
-        for name in navigation
-        if name not in {"README.md", *special_cases} and not name.startswith("docs/reference/api/")
-    ]
+    assert {name_of(page) for page in FOR_USERS if page.parent.name != "api"} - linked == set()
+
+
+def test_the_navigation_has_every_page_once():
+    navigation = re.findall(r'"([^"]+\.md)"', (ROOT / "zensical.toml").read_text("utf-8"))
+
+    assert sorted(navigation) == sorted(map(name_of, PAGES))
 
 
 @pytest.mark.parametrize("guide", GUIDES, ids=name_of)
-def test_a_guide_ends_with_a_link_to_its_special_cases(guide):
-    """So every page for users is at most two links from the README. A few cases are a last section instead."""
-    lines = prose_lines(guide)
-    if (ROOT / "docs" / "reference" / guide.name).exists():
-        assert f"](../reference/{guide.name})" in lines[-1]
-    else:
-        assert [line for line in lines if line.startswith("## ")][-1] == "## Special cases"
+def test_a_guide_collects_no_special_cases(guide):
+    """CONTRIBUTING.md says where such facts belong."""
+    assert not (ROOT / "docs" / "reference" / guide.name).exists()
+    assert "special-cases" not in anchors(guide)
 
 
 @pytest.mark.parametrize("page", FOR_USERS, ids=name_of)

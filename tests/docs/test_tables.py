@@ -15,7 +15,7 @@ from tests.core.world import new_transaction, record
 from tests.docs.pages import ROOT, prose_lines
 
 STATES = ROOT / "docs" / "maintainers" / "design.md"
-DEPENDENCIES = ROOT / "docs" / "reference" / "dependencies.md"
+DEPENDENCIES = ROOT / "docs" / "maintainers" / "semantics.md"
 KINDS: dict[str, tuple[TaskStatus | None, ...]] = {
     "completed": (TaskStatus.COMPLETED,),
     "active": (TaskStatus.PENDING, TaskStatus.WAITING, TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED),

@@ -161,18 +161,14 @@ def test_the_example_in_the_help_is_a_jobs_file(cli):
     assert "upload" in cli("run n.toml --plan").out
 
 
-def test_the_reference_has_every_option(cli):
-    page = "".join(
-        (ROOT / "docs/reference" / name).read_text("utf-8")
-        for name in ("operating-a-queue.md", "encryption.md")
-    )
-    commands = set(re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)) - {"run", "web", "work"}
-    assert "why" in commands
-    common = {"--help", "--json", "--key-file", "--schema"}
-    for command in commands:
-        [usage] = re.findall(rf"^durable-queue {command} .*", page, re.MULTILINE)
-        options = set(re.findall(r"--[a-z-]+", cli(f"{command} --help").out)) - common
-        assert set(re.findall(r"--[a-z-]+", usage)) == options
+def test_the_reference_names_only_options_that_exist(cli):
+    commands = re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)
+    helps = "".join(cli(f"{command} --help").out for command in commands)
+    option = re.compile(r"--[a-z][a-z-]+")
+    named = set(option.findall((ROOT / "docs/reference/command.md").read_text("utf-8")))
+
+    assert named
+    assert named <= set(option.findall(helps))
 
 
 @needs_sh

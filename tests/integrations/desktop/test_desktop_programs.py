@@ -1,4 +1,4 @@
-"""What users do to a window, with the Tk and the Qt program of docs/reference/desktop-programs.md."""
+"""What users do to a window, with the Tk and the Qt program of docs/examples/downloads.py."""
 
 import sqlite3
 from contextlib import closing

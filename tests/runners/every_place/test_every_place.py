@@ -1,4 +1,4 @@
-"""A handler behaves the same wherever it runs, but for the table in docs/reference/scaling.md."""
+"""A handler behaves the same wherever it runs, but for the differences in section S21 of the promises."""
 
 from datetime import timedelta
 from functools import partial, wraps

@@ -74,7 +74,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(MODULES)}; all by default")
     parser.add_argument("--quick", action="store_true", help="one round, few tasks: does it run at all?")
     parser.add_argument("--folder", type=Path, help="where the files go; the checkout by default")
-    parser.add_argument("--write", action="store_true", help=f"replace the figures of {page.PATH.name}")
+    parser.add_argument("--write", action="store_true", help="replace the figures in Speed and Benchmarks")
     parser.add_argument("--ratios", action="store_true", help="only everyday, which has the ratios to huey")
     options = parser.parse_args(arguments)
     if unknown := set(options.names) - set(MODULES):

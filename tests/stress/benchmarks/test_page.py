@@ -1,4 +1,4 @@
-"""The page about speed shows one whole run, apart from the tables that name their own machine."""
+"""The pages about speed show one whole run, apart from the tables that name their own machine."""
 
 import re
 import shutil
@@ -17,15 +17,15 @@ TABLE = Table(
 
 @pytest.fixture(autouse=True)
 def before(tmp_path, monkeypatch):
-    """Have the command write to a copy of the page, and give its text."""
-    monkeypatch.setattr(page, "PATH", shutil.copyfile(page.PATH, tmp_path / page.PATH.name))
+    """Have the command write to copies of the pages, and give their text."""
+    monkeypatch.setattr(page, "PATHS", [shutil.copyfile(path, tmp_path / path.name) for path in page.PATHS])
     monkeypatch.setattr(measuring, "machine", lambda: ["an abacus"])
     monkeypatch.setattr(command, "_measure", lambda name, quick: [TABLE])
     return text()
 
 
 def text():
-    return page.PATH.read_text("utf-8")
+    return "".join(path.read_text("utf-8") for path in page.PATHS)
 
 
 def break_module(monkeypatch, broken, error):
