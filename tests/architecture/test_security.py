@@ -41,7 +41,7 @@ Only the Django backend imports a stored name, as Django defines it, and takes n
 
 
 def test_no_data_can_become_code():
-    """S1.1: a task is data: nothing here unpickles, evaluates or imports by a name that is not written out."""
+    """S1.1, S10.17: a task is data: nothing here unpickles, evaluates or imports by a name that is not written out."""
     found = []
     for module, file in MODULES.items():
         names = {name.split(".")[0] for name in imports(file)} & DECODERS_THAT_RUN_CODE - PICKLES_CALLS.get(

@@ -75,6 +75,7 @@ def test_a_change_of_the_dashboard_migrates_only_if_it_takes_effect():
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32" or os.geteuid() != 0, reason="only root can give files away")
 def test_what_root_creates_belongs_to_the_owner_of_the_database(jobs, folder):
+    """S10.16."""
     store()
     os.chown("q.db", 65534, 65533)
     assert run().returncode == 0

@@ -38,7 +38,7 @@ def test_with_a_database(db):
 )
 @pytest.mark.long_after_first
 def test_the_tests_of_a_site_pass_and_leave_the_real_queue_alone(project, command, least):
-    """S31.2, S31.5, S31.6."""
+    """S31.2, S31.5, S31.6, S31.8, S31.9, S31.10, S31.11."""
     project.shell("jobs.echo.enqueue()")
     before = project.queue.get_tasks()
     project.append("shop/admin.py", EARLY)

@@ -99,6 +99,7 @@ def test_an_edit_and_a_second_ctrl_c_do_not_wait_for_a_task(project):
 @pytest.mark.parametrize("database", ["postgres"])
 @pytest.mark.long
 def test_long_tasks_leave_the_pool_of_connections_to_the_requests(project):
+    """S31.9."""
     project.configure("DATABASES['default']['OPTIONS']['pool'] = True")
     project.shell("for _ in range(4): jobs.hang.enqueue()")
     with project.serve("uvicorn") as server:

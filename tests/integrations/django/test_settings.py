@@ -51,12 +51,14 @@ def test_a_right_site_passes_its_checks_and_migrate_makes_its_file(project):
 )
 @pytest.mark.long_after_first
 def test_the_checks_find_a_wrong_setting(project, settings, message):
+    """S31.12."""
     project.configure(settings)
 
     assert message in project.manage("check", "--fail-level=WARNING", status=1).stderr
 
 
 def test_the_checks_of_sqlite_and_of_the_defaults(project):
+    """S31.12."""
     waits, base = {"transaction_mode": "IMMEDIATE"}, project.folder.as_uri()
     # The database's NAME and OPTIONS, the backend's OPTIONS, and a part of each message.
     cases = [
@@ -99,6 +101,7 @@ def test_the_checks_of_sqlite_and_of_the_defaults(project):
 
 
 def test_the_checks_name_each_task_with_wrong_options(project):
+    """S31.12."""
     mistakes = {
         "retries=-1": "retries must be",
         "cache=True": "cannot have cache=True",

@@ -22,7 +22,7 @@ def test_a_task_outside_tasks_py_has_its_options(project):
 
 
 def test_a_shared_limit_and_the_defaults_hold_for_a_task_that_the_worker_has_not_met(project):
-    """S31.3."""
+    """S31.3, S31.8."""
     project.configure("OPTIONS['defaults'] = {'timeout': 0.01}")
     project.append("shop/jobs.py", "@task\nasync def sleep(host): await asyncio.sleep(600)")
     project.append(
@@ -113,6 +113,7 @@ def test_a_stored_name_leads_only_to_a_django_task(project):
 
 @pytest.mark.long
 def test_a_process_of_the_pool_has_django(project):
+    """S31.9."""
     ids = project.value(
         "[enqueue(tasks.count_users_elsewhere.bind()), "
         "*(jobs.count_elsewhere.enqueue(error).id for error in (None, 'exit', 'none left'))]"
@@ -130,6 +131,7 @@ def test_a_process_of_the_pool_has_django(project):
 
 @pytest.mark.parametrize("database", ["postgres"])
 def test_tasks_and_receivers_leave_no_connection_open_and_a_failure_is_logged(project, postgres):
+    """S31.9, S31.11."""
     project.configure("DEBUG = False; DATABASES['default']['OPTIONS']['pool'] = True")
     project.append(
         "shop/tasks.py",

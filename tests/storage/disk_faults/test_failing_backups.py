@@ -33,7 +33,7 @@ async def source(storage, tmp_path):
 @posix
 @pytest.mark.parametrize("replaced", [False, True])
 async def test_a_file_that_is_gone_is_not_copied(file, tmp_path, source, replaced):
-    """S2.1: an empty file in its place would replace the good copy, and to open it would delete the log."""
+    """S2.1, S10.18: an empty file in its place would replace the good copy, and to open it would delete the log."""
     file.rename(tmp_path / "moved.db")
     if replaced:
         file.touch()
@@ -46,7 +46,7 @@ async def test_a_file_that_is_gone_is_not_copied(file, tmp_path, source, replace
 
 
 async def test_a_damaged_file_replaces_no_copy(file, tmp_path, source):
-    """S2.1: that is when the last copy is needed; under a new name, what is left can be saved."""
+    """S2.1, S10.18: that is when the last copy is needed; under a new name, what is left can be saved."""
     async with DAMAGED.lasts(source, file):
         with pytest.raises(StorageError) as refused:
             await source.backup(tmp_path / "copy.db", replace=True)
@@ -59,7 +59,7 @@ async def test_a_damaged_file_replaces_no_copy(file, tmp_path, source):
 @pytest.mark.parametrize("shared", [False, True])
 @pytest.mark.parametrize("suffix", ["", "-wal", "-shm", "-journal", ".lock"])
 async def test_no_file_of_the_queue_is_replaced_by_its_copy(file, tmp_path, suffix, shared):
-    """S2.1: tasks would be lost, or the file would never open again."""
+    """S2.1, S10.18: tasks would be lost, or the file would never open again."""
     async with SqliteQueueStorage(file, shared=shared) as storage:
         with pytest.raises(StorageError):
             await storage.backup(tmp_path / f"queue.db{suffix}", replace=True)
@@ -87,7 +87,7 @@ async def test_a_locked_file_is_not_copied(tmp_path, monkeypatch):
 
 
 async def test_what_a_killed_backup_has_left_is_deleted(tmp_path, source):
-    """S2.1: but not a copy that is on its way, nor anything else."""
+    """S2.1, S10.18: but not a copy that is on its way, nor anything else."""
     left, foreign, fresh = (
         tmp_path / f"copy.db.{name}.part" for name in ("0123abcd", "download", "abcd0123")
     )

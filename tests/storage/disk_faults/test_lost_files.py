@@ -103,7 +103,7 @@ async def test_a_file_is_refused_while_the_one_before_it_is_open(file, lose):
 
 
 async def test_a_deleted_lock_file_is_made_anew(file, storage, open_queue, clock):
-    """S7.9: a second later no other queue can start; a storage can still be given back and taken."""
+    """S7.9, S10.16: a second later no other queue can start; a storage can still be given back and taken."""
     queue = await open_queue(succeed)
     await queue.start()
     await queue.drain()

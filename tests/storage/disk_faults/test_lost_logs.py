@@ -76,7 +76,7 @@ WRITER = """
 )
 @pytest.mark.long_after_first
 def test_what_is_acknowledged_after_the_program_has_read_its_file_survives_a_kill(file, events, locks):
-    """S2.1: to close any descriptor of a file drops SQLite's locks, and others then delete the log at will."""
+    """S2.1, S10.16: to close any descriptor of a file drops SQLite's locks, and others then delete the log at will."""
     with start_python(WRITER, file, locks) as child:
         for event in events:
             child.stdin.write(f"{event}\n")
@@ -89,7 +89,7 @@ def test_what_is_acknowledged_after_the_program_has_read_its_file_survives_a_kil
 
 
 async def test_a_deleted_log_is_made_anew(file, storage, tmp_path):
-    """S2.1: what was in it goes into the database, and the next tasks into a new log."""
+    """S2.1, S10.16: what was in it goes into the database, and the next tasks into a new log."""
     for number, suffix in enumerate(["wal", "shm", "*"]):
         await storage.save(task(f"{number}"))
         delete(tmp_path, f"queue.db-{suffix}")
@@ -100,7 +100,7 @@ async def test_a_deleted_log_is_made_anew(file, storage, tmp_path):
 
 
 async def test_nothing_is_acknowledged_while_another_connection_uses_a_deleted_log(file, storage, tmp_path):
-    """S2.1: two logs at once would damage the database, so a write raises until the others have closed it."""
+    """S2.1, S10.16: two logs at once would damage the database, so a write raises until the others have closed it."""
     await storage.save(task("a"))
     with start_python(
         "import sqlite3, sys; database = sqlite3.connect(sys.argv[1]); "

@@ -79,7 +79,7 @@ async def test_a_database_in_use_is_not_replaced(storage, tmp_path):
 
 
 async def test_the_refusal_names_the_way_out_of_an_empty_log(storage, tmp_path):
-    """S2.1: Apple's SQLite leaves one when it closes a database."""
+    """S2.1, S10.18: Apple's SQLite leaves one when it closes a database."""
     copy, log = tmp_path / "copy.db", tmp_path / "copy.db-wal"
     await storage.backup(copy)
     log.touch()

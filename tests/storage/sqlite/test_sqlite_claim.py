@@ -39,7 +39,7 @@ def holder(path):
 @removes_open_files
 @pytest.mark.parametrize("shared", [False, True])
 async def test_the_claim_holds_without_its_file(path, shared):
-    """S7.9: for this database alone, and also after its process has read the database and listed the folder."""
+    """S7.9, S10.16: for this database alone, and also after its process has read the database and listed the folder."""
     async with (
         SqliteQueueStorage(path, shared=shared) as first,
         SqliteQueueStorage(path, shared=shared) as second,

@@ -36,7 +36,7 @@ async def run(storage, handler):
 
 
 async def test_a_marker_is_committed_with_the_effect_or_not_at_all(app, storage):
-    """S17.1: what the first attempt rolls back is done by the second, and once."""
+    """S17.1, S17.13: what the first attempt rolls back is done by the second, and once."""
     seen = []
 
     async def work(task, context):

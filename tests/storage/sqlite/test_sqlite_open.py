@@ -79,7 +79,7 @@ async def test_a_truncated_database_is_left_alone(path):
 
 
 async def test_a_damaged_page_is_found_in_a_small_file(path):
-    """S10.10: an inner page full of 0xFF is found at open, with the bytes as they were."""
+    """S10.10, S10.17: an inner page full of 0xFF is found at open, with the bytes as they were."""
     await fill(path, 50)
     with path.open("r+b") as file:
         file.seek(2 * opening.PAGE_BYTES)
@@ -89,7 +89,7 @@ async def test_a_damaged_page_is_found_in_a_small_file(path):
 
 
 async def test_damage_met_later_is_an_error_of_that_call(path, monkeypatch):
-    """S7.3: damage in a file too large to be looked through at open is an error of the call that meets it."""
+    """S7.3, S10.17: damage in a file too large to be looked through at open is an error of the call that meets it."""
     monkeypatch.setattr(opening, "_MAX_CHECKED_BYTES", 0)
     await fill(path, 50)
     page = execute(path, "SELECT rootpage FROM sqlite_master WHERE name = 'payloads'")[0][0]

@@ -38,7 +38,7 @@ def _app(tmp_path, request):
 
 
 async def test_the_application_keeps_what_it_has(app):
-    """S10.10: its settings and tables stay, and the queue's are told apart by their names."""
+    """S10.10, S17.13: its settings and tables stay, and the queue's are told apart by their names."""
     before = [execute(app, f"PRAGMA {name}") for name in OWN]
 
     async with SqliteQueueStorage(app, shared=True) as storage, DurableQueue(storage) as queue:
@@ -55,7 +55,7 @@ async def test_the_application_keeps_what_it_has(app):
 
 
 async def test_the_enqueuer_and_the_effects_find_the_tables(app):
-    """S17.1, S17.6: an order, its task, the effect and its marker are in the one database."""
+    """S17.1, S17.6, S17.13: an order, its task, the effect and its marker are in the one database."""
     async with SqliteQueueStorage(app, shared=True) as storage, DurableQueue(storage) as queue:
 
         def ship(_, context):
@@ -199,7 +199,7 @@ async def test_a_copy_comes_to_its_end_although_a_write_follows_each_step(app, m
 
 @pytest.mark.slow
 async def test_a_copy_is_whole_although_the_queue_writes_meanwhile(app, monkeypatch):
-    """S2.1."""
+    """S2.1, S17.13."""
     monkeypatch.setattr(maintenance, "_PAGES_PER_COPY", 10)
     copy = app.with_name("copy.db")
     async with SqliteQueueStorage(app, shared=True) as storage:
