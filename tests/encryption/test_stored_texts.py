@@ -246,7 +246,7 @@ async def test_a_report_about_an_altered_task_changes_nothing(queue, storage):
 @thirteen_only
 @pytest.mark.parametrize(("keys", "why"), [(None, "this program has no key"), (other, "names the key")])
 async def test_without_the_capability_other_keys_park_the_tasks(queue, make_queue, keys, why):
-    """S27.5."""
+    """S27.5, S27.4."""
     task_id = await queue.enqueue(echo.bind(SECRET))
 
     async with make_queue(tasks=TASKS, encryption=keys, on_unknown_type="fail") as wrong:

@@ -67,7 +67,7 @@ def test_list_and_show(cli):
 
 
 def test_list_and_show_mark_a_task_that_was_completed_without_running(cli):
-    """The record does not say whether the cache or an effect marker had the result, so the note names both."""
+    """S29.1: the record does not say whether the cache or an effect marker had the result, so the note names both."""
     store(task("ran", "completed", started_at=PAST), task("hit", "completed", started_at=PAST, skipped=True))
 
     _, ran, hit, _ = cli("list q.db").lines

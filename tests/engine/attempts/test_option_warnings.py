@@ -29,6 +29,7 @@ async def test_a_retry_option_without_retries_gets_one_warning(queue, caplog, op
 
 
 async def test_an_exception_class_as_retry_if_gets_a_warning(queue, caplog):
+    """S5.2."""
     record = await outcome(queue, fail, retry_if=ConnectionError, retry_policy=tries(3))
 
     assert (record.attempts, count(caplog, "is an exception class")) == (3, 1)
@@ -46,6 +47,7 @@ async def test_an_exception_class_as_retry_if_gets_a_warning(queue, caplog):
     ],
 )
 async def test_a_program_that_has_chosen_its_retries_is_not_warned(queue, caplog, handler, of_type, of_task):
+    """S5.2."""
     queue.register(Work, handler, **{"retry_if": lambda _: True} | of_type)
     await queue.enqueue(Work(), retry_policy=of_task)
 

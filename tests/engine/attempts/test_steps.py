@@ -306,3 +306,35 @@ async def test_a_marker_that_has_lost_its_step_is_refused(queue, storage):
 
     task = await outcome(queue, lambda task, context: context.step("book", book, context))
     assert ("to_thread" in task.last_failure.error, storage.has_markers) == (True, False)
+
+
+@memory_only
+async def test_the_steps_may_come_in_another_order_in_the_next_attempt(queue):
+    """S20.1."""
+
+    async def work(task, context):
+        names = "ab" if context.attempt == 1 else "ba"
+        results = [await context.step(name, str, f"{name}{context.attempt}") for name in names]
+        if context.attempt == 1:
+            raise ConnectionError
+        return results
+
+    assert_task(await outcome(queue, work, retry_policy=tries(2)), "completed", result=["b1", "a1"])
+
+
+@memory_only
+async def test_the_error_of_a_step_in_an_asyncio_task_that_nobody_awaits_fails_nothing(queue):
+    """S20.1."""
+    began, aside = asyncio.Event(), []
+
+    async def refuse():
+        began.set()
+        raise ConnectionError
+
+    async def work(task, context):
+        aside.append(asyncio.ensure_future(context.step("charge", refuse)))
+        await began.wait()
+
+    assert_task(await outcome(queue, work), "completed", attempts=1)
+    with pytest.raises(ConnectionError):
+        await aside[0]

@@ -176,3 +176,17 @@ async def test_a_timeout_is_a_duration_above_zero(queue):
         with pytest.raises(kind, match="timeout"):
             queue.register(Work, Handler(), timeout=bad)
     queue.register(Work, Handler(), timeout=LIMIT)
+
+
+async def test_a_free_slot_starts_no_retry_beside_an_overdue_attempt(make_queue, clock):
+    """S3.2."""
+    queue, handler = make_queue(max_concurrent_tasks=2), Handler(swallows=1)
+    task_id = await started(queue, handler, timeout=LIMIT, retry_policy=tries(2))
+
+    clock.advance(LIMIT)
+    await handler.cancelled.wait()
+    await settle()
+    handler.released.set()
+
+    assert_task(await queue.wait(task_id), "completed", attempts=1)
+    assert handler.starts == 1

@@ -225,3 +225,14 @@ async def test_delayed_inputs_move_on_an_adapter_that_drops_their_marks(make_que
         await queue.drain()
 
     assert calls == ["a"]
+
+
+@pytest.mark.parametrize(("of_input", "of_task"), [(HOUR, DAY), (DAY, HOUR)])
+async def test_an_input_with_a_delay_stays_at_the_later_of_the_two_times(queue, clock, of_input, of_task):
+    """S6.12."""
+    root = await run(queue, report(fetch.bind("a").options(name="a", delay=of_input)), delay=of_task)
+
+    await queue.reschedule(root.id, delay=0)
+
+    [found] = await queue.get_tasks(name="a")
+    assert found.next_attempt_at == clock.now() + DAY

@@ -155,7 +155,7 @@ async def test_a_queue_whose_storage_is_closed_becomes_idle(clock, file, opened_
 
 @pytest.mark.slow
 async def test_a_task_does_not_start_again_beside_its_cancelled_handler(clock, file):
-    """S19.2: the handler is still cleaning up when its queue is started again."""
+    """S19.2, S3.2: the handler is still cleaning up when its queue is started again."""
     storage, may_end, log = SqliteQueueStorage(file), asyncio.Event(), []
 
     async def handler(task, context):

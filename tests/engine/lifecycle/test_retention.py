@@ -7,7 +7,18 @@ import pytest
 from durable_queue import RunState, TaskStatus
 from durable_queue.queue import engine_of
 from durable_queue.testing import WRITES, advance
-from tests.engine.common import DAY, HOUR, everything, run_all, sqlite_only, submit
+from tests.engine.common import (
+    DAY,
+    HOUR,
+    SECOND,
+    TICK,
+    everything,
+    memory_only,
+    run_all,
+    settle,
+    sqlite_only,
+    submit,
+)
 from tests.engine.handlers import fail, succeed
 from tests.helpers.support import Other, Work
 from tests.helpers.waiting import eventually
@@ -217,3 +228,24 @@ async def test_a_dependent_that_arrives_during_the_purge_keeps_its_dependency(pr
     monkeypatch.setattr(consumer.flaky, "apply", overtaken)
     await sweep(consumer, clock)
     assert list((await everything(consumer)).values()) == [TaskStatus.COMPLETED, TaskStatus.PENDING]
+
+
+@memory_only
+@pytest.mark.parametrize(("retention", "interval"), [(2 * SECOND, SECOND), (HOUR, HOUR / 10), (DAY, HOUR)])
+async def test_it_runs_at_the_start_and_then_at_a_tenth_of_its_time(make_queue, clock, retention, interval):
+    """S6.5: the second task is old enough just after the start, and stays until the next purge."""
+    async with make_queue(work=succeed) as earlier:
+        first = await earlier.wait(await earlier.enqueue(Work()))
+        clock.advance(2 * TICK)
+        second = await earlier.wait(await earlier.enqueue(Work()))
+    clock.advance(retention - TICK)
+
+    queue = make_queue(retention=retention, work=succeed)
+    await queue.start()
+    await purged(queue, first.id)
+    clock.advance(interval - TICK)
+    await settle()
+    assert await queue.get_task(second.id) == second
+
+    clock.advance(TICK)
+    await purged(queue, second.id)

@@ -521,3 +521,19 @@ async def test_the_ready_order_holds_among_the_tasks_that_may_start(make, either
         ]
         assert held.started == expected_starts(ready, held.running.keys() - held.started, history, now)
         history += [(n, now) for n in held.started]
+
+
+@memory_only
+async def test_stored_keys_do_not_count_once_limit_by_is_removed(make, storage):
+    """S14.13."""
+    producer = make()
+    producer.register(Work, succeed, max_concurrent=2, limit_by=hundreds)
+    await producer.enqueue_all([Work(0), Work(100), Work(200)])
+    assert all(one.limit_key for one in await storage.get_all())
+
+    queue, held = make(max_concurrent_tasks=4), Held()
+    queue.register(Work, held, max_concurrent=2)
+    await queue.start()
+    await settle()
+
+    assert held.started == [0, 100]

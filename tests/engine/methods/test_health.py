@@ -252,3 +252,18 @@ def test_health_as_json():
         "fileBytes": 4096,
         "logBytes": 0,
     }
+
+
+@memory_only
+async def test_a_task_that_waits_for_a_limit_ages_as_a_ready_one(make_queue, clock, handler):
+    """S15.4."""
+    queue = make_queue(max_concurrent_tasks=2)
+    await started(queue, handler, max_concurrent=1)
+    await queue.enqueue(Work(2))
+    await settle()
+    clock.advance(30 * SECOND)
+
+    health = await queue.health()
+    handler.released.set()
+
+    assert (health.slots_used, health.oldest_ready_age) == (1, 30 * SECOND)

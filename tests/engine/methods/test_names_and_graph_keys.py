@@ -67,9 +67,15 @@ async def test_two_programs_race_with_one_key(programs):
 
 
 @pytest.mark.parametrize(
-    ("options", "text"), [({}, "needs a name"), ({"name": "a", "deduplication_key": "d"}, "drop")]
+    ("options", "text"),
+    [
+        ({}, "needs a name"),
+        ({"name": "a", "deduplication_key": "d"}, "drop"),
+        ({"name": "a", "key": "k"}, "drop"),
+    ],
 )
 async def test_a_key_needs_ids_that_it_can_fix(queue, options, text):
+    """S2.13."""
     with pytest.raises(ValueError, match=text):
         await registered(queue).enqueue_graph(in_graph(**options), key="k")
     assert await queue.get_tasks() == []

@@ -134,6 +134,7 @@ async def test_a_cancelled_call_counts_only_if_the_retry_reopens_it(notes, clock
 
 @memory_only
 async def test_an_outdated_task_stays_a_dead_letter_and_its_dependent_stays_cancelled(notes):
+    """S6.16."""
     old = await notes.save("old")
     dependent = await notes.queue.enqueue(notes.functions["upload"].bind("next"), depends_on=[old])
     new = await notes.save("new")

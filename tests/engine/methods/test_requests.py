@@ -244,7 +244,7 @@ def local_error():
     ],
 )
 async def test_the_consumer_judges_a_reported_error(programs, consumer, other, error, retry_if):
-    """S19.3: `retry_if` sees its class and attributes, and the record has its name, text and traceback."""
+    """S19.3, S9.2: `retry_if` sees its class and attributes, and the record has its name, text and traceback."""
     task_id = await handed_off(consumer, HandsOff("r"), retry_if=retry_if, retry_policy=tries(2, HOUR))
     with pytest.raises(type(error)):
         raise error
@@ -288,6 +288,7 @@ async def test_a_caller_that_cannot_write_its_own_answer_is_told(programs, consu
 
 
 async def test_a_caller_with_the_rules_judges_the_whole_error(programs, consumer, other):
+    """S9.2."""
     rules = {"retry_if": lambda error: error.__cause__ is not None, "retry_delay": lambda error: error.wait}
     task_id = await handed_off(consumer, HandsOff("r"), retry_policy=tries(2), **rules)
     other.register(Work, **rules)

@@ -19,6 +19,7 @@ from tests.engine.common import (
     next_times,
     recorded,
     run_all,
+    settle,
     started,
     task_in,
     tries,
@@ -448,3 +449,19 @@ async def test_explain_is_silent_about_a_time_that_a_retry_keeps(make_queue):
     await queue.cancel(first)
 
     assert "at once" not in str(await queue.explain(mail))
+
+
+@memory_only
+async def test_an_extra_run_obeys_the_limit_of_its_type(make_queue, handler):
+    """S6.14."""
+    queue = make_queue(max_concurrent_tasks=2)
+    await started(queue, handler, max_concurrent=1)
+    planned = await queue.schedule("hourly", Work(0), every=HOUR)
+
+    extra = await queue.reschedule(planned.task_id, delay=0)
+    await settle()
+    starts = handler.starts
+    handler.released.set()
+
+    assert starts == 1
+    assert_task(await queue.wait(extra), "completed")

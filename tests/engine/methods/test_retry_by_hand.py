@@ -447,3 +447,20 @@ async def test_a_task_that_follows_another_with_its_key_comes_back(queue, handle
     handler.released.set()
     await (queue.retry_group("g") if whole else queue.retry(second))
     assert_task(await queue.wait(second), "completed")
+
+
+async def test_under_the_policy_run_a_dependency_may_be_gone_before_the_first_start(make_queue):
+    """S6.7."""
+    queue = make_queue(work=succeed)
+    await queue.start()
+    parent = await queue.enqueue(Work())
+    child = await queue.enqueue(
+        Work(), depends_on=[parent], on_dependency_failure=DependencyFailurePolicy.RUN, delay=HOUR
+    )
+    await queue.wait(parent)
+    await queue.cancel(child)
+    await queue.delete(parent)
+
+    await queue.retry(child)
+
+    assert_task(await queue.wait(child), "completed")

@@ -82,6 +82,7 @@ async def test_a_refused_start_is_logged_with_its_cause(make_queue, flaky, caplo
 
 
 async def test_a_refused_outcome_concerns_only_its_task_and_the_dependents(make_queue, handler, clock):
+    """S15.4."""
     queue = make_queue(storage=LockedOutcomes(), work=succeed, other=handler, max_concurrent_tasks=2)
     await queue.start()
     refused = await queue.enqueue(Work())

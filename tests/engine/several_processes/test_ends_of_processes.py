@@ -145,7 +145,7 @@ async def test_an_interrupt_from_the_keyboard_closes_the_queue(bench):
 
 @needs_posix
 async def test_a_second_interrupt_ends_a_program_that_waits_for_its_handlers(bench):
-    """S5.12: without a grace the first Ctrl-C waits for the handler, the second one tears the program down."""
+    """S5.12, S13.4: without a grace the first Ctrl-C waits for the handler, the second one tears the program down."""
     child = bench.start("forever")
     assert child.line() == "started"
     child.process.send_signal(signal.SIGINT)

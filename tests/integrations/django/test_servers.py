@@ -47,6 +47,7 @@ def test_a_task_runs_without_a_request_and_after_a_kill_and_finishes_at_a_stop(p
 @pytest.mark.parametrize("name", ["gunicorn --preload", "uwsgi"])
 @pytest.mark.long_after_first
 def test_workers_take_over_and_reload_although_the_master_has_used_the_queue(project, name):
+    """S31.4."""
     edit(
         project.folder / "mysite/wsgi.py",
         "import with_worker",
@@ -78,6 +79,7 @@ def test_a_task_that_outlasts_the_grace_runs_again_and_does_not_count_as_a_crash
 
 @pytest.mark.long
 def test_an_edit_and_a_second_ctrl_c_do_not_wait_for_a_task(project):
+    """S31.4."""
     project.configure("OPTIONS['stop_grace'] = 600")
     project.shell("jobs.hang.enqueue()")
 

@@ -70,6 +70,7 @@ def test_tasks_with_in_order_line_up_as_they_were_enqueued(project):
 
 
 def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project, database):
+    """S31.1."""
     done = project.shell(
         """
         with transaction.atomic():

@@ -11,7 +11,8 @@ from unittest.mock import Mock
 import httpx
 import pytest
 from fastapi import FastAPI
-from opentelemetry import trace
+from opentelemetry import baggage, trace
+from opentelemetry.context import attach, detach
 from opentelemetry.sdk.trace import Span
 
 from durable_queue import (
@@ -307,3 +308,15 @@ def test_without_opentelemetry_the_error_names_the_extra(monkeypatch):
 
     with pytest.raises(ImportError, match=r"\[telemetry\]"):
         __import__("durable_queue.telemetry")
+
+
+async def test_baggage_is_not_stored(queue):
+    """S26.1."""
+    queue.register(Work, succeed)
+    token = attach(baggage.set_baggage("user", SECRET))
+    try:
+        task_id = await queue.enqueue(Work())
+    finally:
+        detach(token)
+
+    assert (await queue.get_task(task_id)).metadata.keys() == {"traceparent"}

@@ -34,6 +34,7 @@ BASE = URL.create("postgresql+psycopg", username="ann", host="127.0.0.1", port=5
     ids=str,
 )
 def test_a_url_of_sqlalchemy_is_read_as_sqlalchemy_reads_it(url):
+    """S28.2."""
     text = url.render_as_string(hide_password=False)
     engine = create_engine(text)
     _, expected = engine.dialect.create_connect_args(engine.url)
@@ -203,6 +204,7 @@ async def test_a_function_that_gives_no_address_is_named(function, said, kind):
 
 
 async def test_a_function_that_hangs_ends_the_call(postgres, schema, monkeypatch):
+    """S28.2."""
     may_return = threading.Event()
     storage = PostgresQueueStorage(lambda: may_return.wait() and postgres.dsn, schema=schema)
     with monkeypatch.context() as patch:

@@ -38,6 +38,7 @@ async def append(db, queue, number):
 async def test_two_open_transactions_block_neither_each_other_nor_the_consumer(
     queue, calls, connect, isolation
 ):
+    """S32.1."""
     await queue.enqueue_all([Work(1), Work(2)], **ORDER)
     one, other = await connect(isolation), await connect(isolation)
     first, second = await append(one, queue, 4), await append(other, queue, 5)
@@ -126,6 +127,7 @@ async def test_a_late_commit_with_the_earlier_place_runs_alone(program, calls, c
 async def test_an_unreadable_member_does_not_hide_the_others_from_a_slow_clock(
     queue, program, connect, postgres, schema
 ):
+    """S32.2."""
     first, damaged = await queue.enqueue_all([Work(1), Work(2)], **ORDER)
     postgres.execute(f"UPDATE {schema}.tasks SET fields = '' WHERE id = %s", [damaged])
     db = await connect()

@@ -293,7 +293,7 @@ async def test_a_blocking_enqueue_in_the_event_loop_of_the_queue(program, postgr
 
 @patient
 async def test_a_rotation_waits_for_a_task_with_the_older_key(program, connect, waits):
-    """S27.7."""
+    """S27.7, S28.6."""
     old, new = new_key(), new_key()
     before, db = await program(encryption=Keys([old])), await connect()
     await before.enqueue(Work())

@@ -152,7 +152,7 @@ def test_a_malformed_schema_is_refused(schema):
 async def test_where_functions_are_not_public_that_right_is_named_and_kept_by_a_migration(
     role, make_schema_1, open_postgres, postgres, schema
 ):
-    """S28.2."""
+    """S28.2, S28.1."""
     make_schema_1()
     postgres.execute(f"""
         REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA {schema} FROM PUBLIC;

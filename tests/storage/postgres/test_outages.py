@@ -301,6 +301,7 @@ async def test_a_write_that_arrives_late_changes_nothing(relay, postgres, schema
 )
 @quick
 async def test_a_slow_statement_is_not_given_up(postgres, schema, stack, slow_down, limit):
+    """S28.1."""
     postgres.execute(f"""
         CREATE ROLE {schema} LOGIN PASSWORD '{postgres.password}';
         ALTER ROLE {schema} {limit};
@@ -335,6 +336,7 @@ async def test_a_consumer_that_is_cut_off_stops_and_another_takes_over(relay, pr
 
 @quick
 async def test_a_blocked_event_loop_keeps_the_lock(program, postgres, schema):
+    """S28.4."""
     queue = await program()
     await queue.start()
     before = postgres.execute(f"SELECT {schema}.get_consumer(), locker FROM {schema}.consumer")

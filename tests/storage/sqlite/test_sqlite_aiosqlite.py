@@ -63,6 +63,7 @@ async def test_the_thread_of_a_storage_is_a_daemon(storage):
 
 @pytest.mark.parametrize("level", [logging.INFO, logging.DEBUG, logging.NOTSET])
 async def test_the_level_of_the_library_decides_about_the_lines_of_its_connections(path, caplog, level):
+    """S1.8."""
     caplog.set_level(level, "durable_queue")
     caplog.set_level(logging.DEBUG)
 
@@ -74,6 +75,7 @@ async def test_the_level_of_the_library_decides_about_the_lines_of_its_connectio
 
 
 async def test_a_connection_of_the_application_keeps_its_lines(storage, caplog):
+    """S1.8."""
     caplog.set_level(logging.WARNING, "durable_queue")
     caplog.set_level(logging.DEBUG)
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from durable_queue import DurableQueue, PayloadError, RetryPolicy, StorageError, TaskNotFoundError
-from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
-from tests.helpers.support import Work
+from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage
+from tests.helpers.support import Other, Work
 from tests.storage.sqlite.application import KINDS, application
 
 TWICE = RetryPolicy.fixed(max_attempts=2, delay=timedelta(0))
@@ -78,3 +78,22 @@ async def test_what_cannot_be_marked_is_refused(tmp_path, storage):
 
     assert [type(error) for error in errors] == [StorageError, TaskNotFoundError, PayloadError]
     assert await storage.get_markers([task]) == {}
+
+
+async def test_an_effect_its_marker_and_a_new_task_share_a_commit(app, storage):
+    """S17.2: the first attempt rolls all three back."""
+
+    async def work(task, context):
+        await app.order(context.attempt)
+        await app.call(SqliteEnqueuer(app.connection, queue).enqueue, Other(context.attempt))
+        await app.call(SqliteEffects(app.connection).done, context, context.attempt)
+        await (app.rollback() if context.attempt == 1 else app.commit())
+        raise ValueError
+
+    queue = DurableQueue(storage)
+    queue.register(Work, work, retry_policy=RetryPolicy.fixed(max_attempts=3, delay=0))
+    queue.register(Other, lambda task, context: None)
+    async with queue:
+        assert await queue.result(await queue.enqueue(Work())) == 2
+        assert [one.payload for one in await queue.get_tasks(type=Other)] == [{"n": 2}]
+    assert await app.orders() == [2]

@@ -281,3 +281,23 @@ async def test_a_leftover_of_a_log_locks_nobody_out(tmp_path):
         (tmp_path / "app.db-shm").write_bytes(bytes(32768))
         async with SqliteQueueStorage(tmp_path / "app.db", shared=True):
             assert database.execute("INSERT INTO notes VALUES ('a')").rowcount == 1
+
+
+async def test_a_file_of_the_queue_has_only_the_documented_tables(path):
+    """S17.13: an application may use every other name."""
+    async with SqliteQueueStorage(path):
+        tables = execute(
+            path, "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT GLOB 'sqlite_*'"
+        )
+
+    assert {name for (name,) in tables} == {
+        "tasks",
+        "payloads",
+        "results",
+        "edges",
+        "consumer_requests",
+        "remembered_steps",
+        "remembered_calls",
+        "encryption_keys",
+        "completion_markers",
+    }

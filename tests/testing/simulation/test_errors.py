@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import nullcontext
+from unittest import mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from durable_queue import (
     DurableQueue,
     ForwardingStorage,
     MemoryQueueStorage,
+    PollingGate,
     TaskCancelledError,
     TaskContext,
     TaskFailedError,
@@ -245,3 +247,22 @@ def test_the_end_of_the_block_names_the_errors_that_it_cannot_raise(seed):
         (1,),
         "A task has also raised AssertionError(2).",
     )
+
+
+def test_an_error_in_a_probe_or_in_retry_if_is_not_raised():
+    """S33.6."""
+    probe = mock.AsyncMock(side_effect=[AssertionError, True])
+    judged = []
+
+    def retry_if(error):
+        judged.append(type(error))
+        raise AssertionError
+
+    @task(requires={"online"}, retries=1, retry_if=retry_if)
+    def connect() -> None:
+        raise ConnectionError
+
+    with simulate(), make_queue(connect, gates={"online": PollingGate(probe, every=30)}) as queue:
+        assert queue.wait(queue.enqueue(connect.bind())).status == "failed"
+
+    assert (probe.await_count, judged) == (2, [ConnectionError])

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 import time
+from contextvars import Context, copy_context
 from datetime import timedelta
 from types import ModuleType
 from unittest import mock
@@ -261,3 +262,30 @@ def test_a_storage_that_is_first_imported_under_a_mock_of_the_global_sleep_does_
     """
 
     assert run_python(program, tmp_path / "tasks.db").split() == ["2", "0"]
+
+
+@pytest.mark.parametrize(("years", "status"), [(9, "completed"), (10, "running")])
+async def test_a_sleep_of_ten_years_never_ends(years, status):
+    """S33.4."""
+    year = timedelta(days=365.25)
+    with simulate(sleeps_in=[shop]) as clock:
+        async with DurableQueue(MemoryQueueStorage(), tasks=[doze], stop_grace=0) as queue:
+            task_id = await queue.enqueue(doze.bind(years * year.total_seconds()))
+            await advance(queue, clock, 11 * year)
+
+            assert (await queue.get_task(task_id)).status == status
+
+
+@pytest.mark.parametrize("has_variables", [True, False])
+def test_a_thread_sleeps_on_the_clock_only_with_the_variables_of_its_task(has_variables):
+    """S33.4."""
+
+    @task
+    async def delegate() -> None:
+        variables = copy_context() if has_variables else Context()
+        await asyncio.to_thread(variables.run, shop.time.sleep, 0.001)
+
+    with simulate(sleeps_in=[shop]) as clock, make_queue(delegate) as queue:
+        queue.result(queue.enqueue(delegate.bind()))
+
+        assert clock.monotonic() == (0.001 if has_variables else 0)

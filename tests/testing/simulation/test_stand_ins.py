@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from durable_queue import FakeQueueClock, MemoryQueueStorage, TaskContext, run, task
+from durable_queue import BlockingQueue, FakeQueueClock, MemoryQueueStorage, TaskContext, run, task
 from durable_queue.testing import advance, simulate
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, add, doze, flaky, make_queue
@@ -100,6 +100,7 @@ def test_a_spy_reaches_the_real_function():
 
 
 def test_a_cached_caller_neither_warns_nor_keeps_the_fake_result(caplog):
+    """S33.7."""
     storage, cached = MemoryQueueStorage(), task(twice, cache=True)
     with simulate(stand_ins={add: mock.Mock(return_value=7)}):
         assert run([cached.bind(1), cached.bind(2)], storage, tasks=[cached]) == [14, 14]
@@ -207,3 +208,14 @@ def test_it_does_not_hold_for_another_function_of_the_same_name():
     tasks = list(BY_REGION.values())
     with simulate(stand_ins={BY_REGION["eu"]: lambda: "fake"}):
         assert run([one.bind() for one in tasks], MemoryQueueStorage(), tasks=tasks) == ["fake", "real"]
+
+
+def test_a_cached_caller_finds_its_result_under_another_stand_in():
+    """S33.7."""
+    storage, cached = MemoryQueueStorage(), task(twice, cache=True)
+    for value in 7, 8:
+        with (
+            simulate(stand_ins={add: mock.Mock(return_value=value)}),
+            BlockingQueue(storage, tasks=[cached]) as queue,
+        ):
+            assert queue.result(queue.enqueue(cached.bind(1))) == 14

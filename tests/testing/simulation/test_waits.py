@@ -382,3 +382,19 @@ def test_an_enqueuer_has_the_clock_of_the_block_that_is_open_at_each_call(tmp_pa
         with simulate(start=start):
             assert time_of_new_task() == start
         assert time_of_new_task() >= before > start
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [lambda: shop.asyncio.sleep(2 * HOUR), lambda: TaskContext.current().wait_cancelled()],
+    ids=["sleep", "wait_cancelled"],
+)
+def test_an_attempt_is_idle_if_one_of_its_asyncio_tasks_is(rest):
+    """S33.2."""
+
+    @task(timeout=HOUR)
+    async def listen() -> None:
+        await asyncio.gather(rest(), asyncio.Event().wait())
+
+    with simulate(sleeps_in=[shop]) as clock, make_queue(listen) as queue:
+        assert (queue.wait(queue.enqueue(listen.bind())).status, clock.monotonic()) == ("failed", HOUR)

@@ -30,7 +30,7 @@ from durable_queue import (
     UnknownTaskTypeError,
 )
 from durable_queue.django import Backend, enqueue, get_queue, options, run_tasks
-from durable_queue.testing import enqueued, simulate
+from durable_queue.testing import advance, enqueued, simulate
 
 
 def finished(task, *args, **kwargs):
@@ -99,6 +99,16 @@ class Results(SimpleTestCase):
         get_queue().cancel(result.id)
         result.refresh()
         self.assertEqual((result.status, result.errors[0].exception_class), ("FAILED", TaskCancelledError))
+
+    def test_a_task_that_waits_for_its_retry_is_ready(self):
+        with with_backend(OPTIONS={"clock": (clock := FakeQueueClock())}):
+            result, queue = jobs.order.enqueue(failures=2), get_queue()
+            queue.start()
+            advance(queue, clock, timedelta(hours=1))
+            queue.stop()
+            result.refresh()
+        self.assertEqual((result.status, result.worker_ids), ("READY", ["durable_queue"] * 2))
+        self.assertEqual((result.started_at, result.last_attempted_at), (clock.now(), clock.now()))
 
     def test_only_the_last_attempt_sends_task_finished(self):
         seen = []
