@@ -173,7 +173,7 @@ def _seeing_keywords(init: _Init) -> _Init:
 
 @_guard_public_coroutines
 class DurableQueue(QueueBase):
-    """A persistent queue of tasks with dependencies, for programs that use asyncio.
+    """A persistent queue of tasks with dependencies, for programs that use asyncio. Others use `BlockingQueue`.
 
     ``async with`` starts the queue and closes it. Most programs need only the options `tasks` and
     `max_concurrent_tasks`, and five methods:
@@ -214,7 +214,7 @@ class DurableQueue(QueueBase):
         log_tracebacks: whether to log the text and traceback of each failed attempt. They may contain secrets, and are
             logged even if the queue has encryption keys.
         failure_history: how many failures are kept in the field `failures` of a task's record, at most 100. The latest
-            failure is always in `last_failure`.
+            failure is always in `last_failure`. By default no others are kept, because they make the record larger.
         max_interruptions: how many crashes may interrupt one task. The next crash fails the task, whatever its retry
             policy. None is no limit.
         rerun_interrupted: applies only to task classes, and not to task functions. A class that is registered without
@@ -222,7 +222,8 @@ class DurableQueue(QueueBase):
             does not set its own. See `register`.
         on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task waits for
             a program that has one, and with ``"fail"`` it fails. By default the task is held. But if its task class is
-            registered without a handler, the default is to fail the task.
+            registered without a handler, the default is to fail the task. A task that was already held for this
+            reason stays held until you `release` or `cancel` it.
         resolve_type: a function that gets the type name of a stored task which is not registered, and returns its task
             function or None. The queue registers the result under that name. The function is called in a thread when
             such a task is about to start, and no task starts meanwhile. If it returns None or raises,
@@ -626,8 +627,9 @@ class DurableQueue(QueueBase):
                   way.
                 * ``replace=None``: with True, the latest call with this `deduplication_key` wins. If the task that has
                   the key has not started, it takes the arguments and options of this call, and keeps its id, group and
-                  hold. If it has started, this call is stored behind it. By default the call is dropped, and the log
-                  warns if the stored call differs or is due over a minute later. False drops it without a warning.
+                  hold. Other options that this call leaves out go back to their defaults. If the task has started, this
+                  call is stored behind it. By default the call is dropped, and the log warns if the stored call differs
+                  or is due over a minute later. False drops it without a warning.
                 * ``max_delay=None``: with `replace`, each call begins the `delay` again. Whatever `delay` or `run_at`
                   the calls have, the task is due at the latest this long after it was first stored.
 

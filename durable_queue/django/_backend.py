@@ -37,7 +37,7 @@ class Backend(ConfiguredBackend):
     The backend has two more options:
 
     * ``defaults``: options for every Django task that does not set them, such as ``{"retries": 3}``. Functions with
-      the queue's own ``@task`` do not get them.
+      the queue's own ``@task`` do not get them. A limit counts for each function separately.
     * ``show_payloads``: False hides arguments, results and error messages in the dashboard.
     """
 

@@ -26,7 +26,9 @@ class run_tasks:  # noqa: N801 - it is used like a function, as Django's `overri
     """A context manager for tests. When its block ends, the tasks that the test has enqueued run, one at a time.
 
     The tasks see the test's rows, also in a ``TestCase``. The tasks that they enqueue run too, and so do the block's
-    ``on_commit`` callbacks. Retries run without their waits. A task for a later time stays in the queue.
+    ``on_commit`` callbacks. Retries run without their waits. A task for a later time stays in the queue. To run it,
+    call ``get_queue().reschedule(result.id, delay=0)`` in the block. ``get_queue().get_tasks()`` lists the tasks
+    without running them.
 
     A task that fails raises nothing here. Its traceback is logged, and its result has the status ``FAILED``.
     In an ``async`` test, write ``async with run_tasks():``.

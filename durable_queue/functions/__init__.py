@@ -107,7 +107,8 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
 
     Args:
         function: the function. While it runs as a task, `TaskContext.current` returns its context.
-        options: `DurableQueue.register` explains each option and gives its default.
+        options: `DurableQueue.register` explains each option and gives its default. By default a task is neither
+            retried nor cached, and runs again after a crash.
 
             * After a failure: ``retries``, ``retry_policy``, ``retry_if``, ``retry_delay``, ``rerun_interrupted``.
             * To skip a repeated call: ``cache``, ``cache_by``.

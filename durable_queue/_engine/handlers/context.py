@@ -201,7 +201,8 @@ class TaskContext:
     ) -> Coroutine[Any, Any, Any]:
         """Call a function once for this task, store its result as JSON, and return the result as a JSON value.
 
-        Await the step, or pass it to `call`. A step that never runs fails the attempt.
+        Await the step, or pass it to `call`. A step that never runs fails the attempt. But its error goes unnoticed if
+        it runs in an asyncio task that you never await.
 
         A later attempt gets the stored result without a call. A step that raises is not stored, and can be tried again.
         If the program crashes after the function's effect and before the result is stored, the function is called
@@ -226,7 +227,8 @@ class TaskContext:
     def step_key(self, name: str) -> str:
         """Return an idempotency key for the step of this name.
 
-        The key has 32 hex digits. It is made from the task's type, its `idempotency_key` and the name.
+        The key has 32 hex digits. It is made from the task's type, its `idempotency_key` and the name. So it stays the
+        same after ``retry(fresh=True)``. To have a service repeat its effect, enqueue a new task.
         """
         parts = (self._backend.task.type, self.idempotency_key, check_name(name, "the name of a step"))
         return blake2b("\0".join(parts).encode(), digest_size=16).hexdigest()
@@ -299,6 +301,8 @@ class TaskContext:
 
     async def dependency_results(self) -> dict[str, Any]:
         """Return the results of the completed tasks that this one has waited for, as a dict by task id.
+
+        The results are plain JSON, whatever the return annotations say.
 
         Raises:
             TaskNotFoundError: a dependency was deleted or purged, as in `dependencies`.
