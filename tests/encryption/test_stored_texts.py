@@ -66,6 +66,43 @@ async def test_the_storage_gets_no_contents_and_the_queue_returns_them(queue, st
     assert not any(task.is_encrypted for task in await queue.get_tasks())
 
 
+@sqlite_only
+async def test_what_stays_readable_without_a_key(queue, storage, clock):
+    """S27.3."""
+    labels = {"name": "n", "group": "g", "deduplication_key": "d", "idempotency_key": "i"}
+    failed = await queue.enqueue(support.stepwise.bind(SECRET, fails=True), **labels)
+    handed = await queue.enqueue(support.hand_off.bind(SECRET), key="k")
+    waiting = await queue.enqueue(echo.bind(SECRET), depends_on=[handed])
+    planned = await queue.schedule("hourly", echo.bind(SECRET), every=HOUR)
+    await run_all(queue)
+
+    stored = {task.id: task for task in await storage.get_all()}
+
+    assert all(task.is_encrypted for task in stored.values())
+    assert_task(stored[failed], "failed", error_type="ConnectionError", call_form=("", "fails"), **labels)
+    assert (stored[handed].key, stored[handed].hand_off_reference) == ("k", "reference")
+    assert_task(stored[waiting], "waiting", type="echo", depends_on=(handed,), created_at=clock.now())
+    assert stored[planned.task_id].schedule.name == "hourly"
+    assert execute(storage.path, "SELECT name FROM remembered_steps") == [("one",)]
+
+
+@memory_only
+async def test_the_length_of_a_text_and_the_digest_of_a_limit_key_are_not_hidden(make_queue, storage):
+    """S27.3: a program without a key makes the same digest from a right guess."""
+
+    async def stored(text, keys):
+        queue = make_queue(encryption=keys)
+        queue.register(echo, max_concurrent=1, limit_by=lambda text: text)
+        return await storage.get(await queue.enqueue(echo.bind(text)))
+
+    guess = await stored(SECRET, None)
+    secret, longer = await stored(SECRET, old), await stored(SECRET + "abc", old)
+
+    assert guess.limit_key == secret.limit_key != longer.limit_key
+    # Three bytes are four characters of base64.
+    assert len(longer.payload_text) - len(secret.payload_text) == 4
+
+
 @memory_only
 async def test_equal_texts_differ_and_a_change_of_state_keeps_them(queue, storage):
     """S27.2."""
@@ -255,6 +292,19 @@ async def test_without_the_capability_other_keys_park_the_tasks(queue, make_queu
 
     await run_all(queue)
     assert_task(await queue.get_task(task_id), "completed", result=SECRET, attempts=1, last_failure=None)
+
+
+@thirteen_only
+async def test_without_the_capability_a_program_without_keys_stores_plain_tasks(queue, make_queue, storage):
+    """S27.4."""
+    encrypted = await queue.enqueue(echo.bind(SECRET))
+    await run_all(queue)
+    await queue.close()
+
+    plain = await make_queue(tasks=TASKS).enqueue(echo.bind(SECRET))
+
+    assert (await storage.get(encrypted)).is_encrypted
+    assert (await storage.get(plain)).payload == {"text": SECRET}
 
 
 @thirteen_only

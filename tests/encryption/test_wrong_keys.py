@@ -298,3 +298,19 @@ async def test_no_plain_extra_run_is_added_to_an_encrypted_store(make, storage):
         await make(None).reschedule(planned.task_id, delay=0)
 
     assert (await storage.get(await make(old).reschedule(planned.task_id, delay=0))).is_encrypted
+
+
+@pytest.mark.parametrize(("keys", "is_outdated"), [(old, False), (None, True), (other, True)])
+async def test_equal_arguments_count_as_different_without_their_key(make, keys, is_outdated):
+    """S6.16."""
+    ids = []
+    async with make(old) as queue:
+        for group in "first", "second":
+            ids.append(
+                await queue.enqueue(throw.bind(SECRET), deduplication_key="k", replace=True, group=group)
+            )
+            await queue.drain()
+    operator = make(keys)
+
+    assert (await operator.explain(ids[0])).outdated_by == (ids[1] if is_outdated else None)
+    assert await operator.retry_group("first") == (0 if is_outdated else 1)

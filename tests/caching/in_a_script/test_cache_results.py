@@ -1,11 +1,15 @@
 """Which results the cache keeps, and which of them a call takes."""
 
+import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from durable_queue import MemoryQueueStorage, TaskFailedError, run, task
 from durable_queue._caching import entries
+from tests.docs.pages import ROOT
 from tests.script import world
 from tests.script.edited import ADVICE, NO_EFFECTS, function
 
@@ -191,6 +195,40 @@ def test_a_hundred_edits_leave_the_file_as_large_as_five(edited):
         sizes.append(Path("run.db").stat().st_size)
 
     assert sizes[-1] <= 1.1 * sizes[4]
+
+
+READER = """
+from pathlib import Path
+from durable_queue import run, task
+
+@task(cache=True)
+async def read(file: Path) -> str:
+    print(file.name)
+    return file.read_text()
+
+paths = [Path("../outside").resolve(), Path("inside").resolve(), Path("../relative")]
+assert run([read.bind(path) for path in paths], "run.db") == ["a", "b", "c"]
+"""
+
+
+@pytest.mark.slow
+def test_a_copied_store_keeps_the_results_whose_paths_lead_to_the_same_files(monkeypatch):
+    """S29.2: the script has another folder and name. A relative path needs the same working directory."""
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+
+    def files_read(folder, script):
+        Path(folder, script).write_text(READER)
+        return sorted(subprocess.check_output([sys.executable, script], cwd=folder, text=True).split())
+
+    Path("original").mkdir()
+    Path("outside").write_text("a")
+    Path("original/inside").write_text("b")
+    Path("relative").write_text("c")
+    assert files_read("original", "draft.py") == ["inside", "outside", "relative"]
+
+    shutil.copytree("original", "copy")
+
+    assert files_read("copy", "final.py") == ["inside", "relative"]
 
 
 # When only the arguments decide

@@ -341,6 +341,28 @@ async def test_outputs_are_filled_in_before_a_migration(make_queue):
 
 
 @memory_only
+async def test_a_migration_does_not_see_the_result_of_its_own_task(make_queue):
+    """S16.2: neither a result of the earlier version nor a new one."""
+    seen = []
+
+    @task(type="count")
+    async def before(text: str) -> dict[str, int]:
+        return {"old": len(text)}
+
+    @task(type="count", version=2, migrate=lambda payload, _: seen.append(dict(payload)) or payload)
+    async def after(text: str) -> dict[str, int]:
+        return {"new": len(text)}
+
+    async with make_queue(tasks=[before]) as queue:
+        await queue.wait(done := await queue.enqueue(before.bind("a")))
+    pending = await make_queue(tasks=[before]).enqueue(before.bind("bc"))
+
+    async with make_queue(tasks=[after]) as queue:
+        assert [await queue.result(one) for one in (done, pending)] == [{"old": 1}, {"new": 2}]
+    assert seen == [{"text": "bc"}]
+
+
+@memory_only
 async def test_a_failed_read_of_the_outputs_costs_no_attempt(make_queue, flaky, clock):
     """S10.1."""
     queue = make_queue(storage=flaky, tasks=ALL)

@@ -103,6 +103,15 @@ async def test_a_cleanup_waits_for_the_parts_that_run(program, steps):
     assert program.log[-1] == "cleanup"
 
 
+async def test_the_wait_of_a_cleanup_counts_as_ready_age(program, clock):
+    """S15.4, S4.10."""
+    await program.begin(program.part.bind("a"))
+    clock.advance(MINUTE)
+
+    assert (await program.queue.health()).oldest_ready_age == MINUTE
+    assert program.log == ["broken", "a"]
+
+
 @pytest.mark.parametrize("kind", ["key", "deduplication_key"])
 async def test_a_cleanup_waits_for_a_part_with_a_key(program, kind):
     """S4.10."""
@@ -300,6 +309,18 @@ async def test_a_held_run_does_not_stop_its_schedule(make_queue, clock):
     await queue.drain()
 
     assert len(await queue.get_tasks(status=TaskStatus.RETRY_SCHEDULED)) == 2
+
+
+async def test_the_wait_of_a_run_for_an_earlier_one_counts_as_ready_age(make_queue, clock):
+    """S15.4, S18.3."""
+    queue = make_queue()
+    queue.register(Work, fail, max_concurrent=1, retry_policy=tries(2, DAY))
+    await queue.start()
+    await queue.schedule("hourly", Work(), every=HOUR)
+
+    await advance(queue, clock, 2 * HOUR + 5 * MINUTE)
+
+    assert (await queue.health()).oldest_ready_age == 5 * MINUTE
 
 
 @pytest.mark.parametrize(("limit", "hours"), [(1, [1, 1, 2, 5]), (None, [1, 2, 3, 4, 1, 5])])

@@ -105,6 +105,20 @@ async def test_an_unreadable_dependency_keeps_its_dependent_waiting(queue, path)
     assert_task(await queue.wait(child), "cancelled")
 
 
+async def test_the_task_in_order_behind_an_unreadable_record_waits(queue, path):
+    """S32.2: until that record is deleted."""
+    damaged, behind = await queue.enqueue_all([Work(1), Work(2)], group="item", in_order=True)
+    break_record(path, damaged)
+    await queue.start()
+    await queue.wait(await queue.enqueue(Other()))
+    await settle()
+    assert_task(await queue.get_task(behind), "waiting")
+
+    await queue.delete(damaged)
+
+    assert_task(await queue.wait(behind), "completed")
+
+
 async def test_an_unreadable_hand_off_past_its_deadline_stops_nothing(make_queue, clock, path):
     """S7.3: the worker goes on when the record of a hand-off that is over cannot be read."""
 

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from durable_queue import DeadReason, Save, TaskFailure, TaskStatus, task
+from durable_queue import DeadReason, Save, TaskContext, TaskFailure, TaskStatus, task
 from durable_queue._core.transaction import Transaction
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import change_many
@@ -146,6 +146,27 @@ async def test_an_outdated_task_stays_a_dead_letter_and_its_dependent_stays_canc
     assert [letter.task.id for letter in await notes.queue.dead_letters()] == [old]
     told = await notes.queue.explain(dependent)
     assert (told.status, told.retries, told.outdated_by) == (TaskStatus.CANCELLED, (), new)
+
+
+@memory_only
+@each_way
+async def test_a_keyed_child_and_a_spawned_task_of_an_outdated_task_are_retried(notes, retry):
+    """S6.16."""
+    upload = notes.functions["upload"]
+
+    @task
+    async def spread(text: str) -> list[None]:
+        TaskContext.current().spawn(upload.bind("spawned"), group="notes")
+        return [upload.bind(text).output, upload.bind("keyed").options(key="k", group="notes").output]
+
+    notes.queue.register(spread)
+    notes.functions["spread"] = spread
+    await notes.save("old", "spread")
+    await notes.save("new")
+
+    await notes.go_online(retry)
+
+    assert sorted(notes.uploaded) == ["keyed", "new", "spawned"]
 
 
 @atomic_only

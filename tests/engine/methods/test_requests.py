@@ -255,6 +255,16 @@ async def test_the_consumer_judges_a_reported_error(programs, consumer, other, e
     assert "raise error" in task.last_failure.stack_trace
 
 
+async def test_the_copy_of_a_reported_error_has_no_cause(programs, consumer, other):
+    """S9.2."""
+    judged = []
+    task_id = await handed_off(consumer, HandsOff("r"), retry_policy=tries(2), retry_if=judged.append)
+    error = ValueError("outer")
+    error.__cause__ = OSError()
+    await programs.answer(other.fail_hand_off(task_id, error, reference="r"))
+    assert [(str(copy), copy.__cause__) for copy in judged] == [("outer", None)]
+
+
 @pytest.mark.parametrize("is_alive", [True, False])
 async def test_compact_is_a_request_too(programs, consumer, other, clock, is_alive):
     """S17.9: if the consumer goes first, the caller does it."""

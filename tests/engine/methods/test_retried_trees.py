@@ -179,6 +179,22 @@ async def test_a_parent_does_not_become_the_successor_of_a_later_task(backups, c
     assert f"task {old!r} itself is not retried, because the later task {new!r} holds" in warning
 
 
+async def test_a_parent_can_be_retried_once_the_later_task_has_ended(backups, clock):
+    """S23.6: the refused retry starts no child, so the two trees stay apart."""
+    [old] = await backups.let_fail(clock, "a", as_successors=False)
+    new = await backups.queue.enqueue(backups.back_up.bind("b"), deduplication_key="backup")
+    await backups.queue.drain()
+    clock.advance(1)
+    with pytest.raises(TaskStateError, match="holds its deduplication key"):
+        await backups.queue.retry(old)
+    assert await backups.turns() == ["bb"]
+
+    await backups.queue.retry(old)
+
+    assert await backups.turns() == ["aa"]
+    assert await statuses(backups.queue, [old, new]) == ["completed", "completed"]
+
+
 @pytest.mark.parametrize("as_successors", [True, False])
 async def test_the_last_tree_waits_for_the_first_if_the_middle_one_is_cancelled(
     backups, clock, as_successors

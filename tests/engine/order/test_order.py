@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from durable_queue import FakeQueueClock, TaskContext, task
+from durable_queue import FakeQueueClock, TaskContext, TaskStatus, task
 from durable_queue.testing import FAKE_START
-from tests.engine.common import HOUR, atomic_only, leave_running, tries
+from tests.engine.common import HOUR, MINUTE, atomic_only, leave_running, tries
 
 pytestmark = atomic_only
 
@@ -96,6 +96,24 @@ async def test_the_order_outlives_a_crash_and_a_clock_that_is_set_back(outbox, s
     await outbox.queue.start()
 
     assert await outbox.sent() == "abcdefgh"
+
+
+async def test_new_members_get_the_time_of_a_clock_that_was_ahead(idle_outbox, clock):
+    """S32.1: until no member with that time is stored."""
+    outbox, queue, future = idle_outbox, idle_outbox.queue, FAKE_START + HOUR
+    ahead = outbox.make_queue(clock=FakeQueueClock(future))
+    await queue.cancel(await ahead.enqueue(outbox.send.bind("a"), group="item", in_order=True))
+
+    assert (await queue.get_task(await outbox.add("b"))).created_at == future
+    clock.advance(MINUTE)
+    health = await queue.health()
+    assert (health.ready, health.oldest_ready_age.total_seconds()) == (1, 0)
+    await outbox.add("x", group="other")
+    await queue.start()
+    assert await outbox.sent() == "xb"
+
+    await queue.purge(statuses=[TaskStatus.COMPLETED, TaskStatus.CANCELLED])
+    assert (await queue.get_task(await outbox.add("c"))).created_at == clock.now()
 
 
 @pytest.mark.parametrize("end", ["success", "failure", "tolerated failure", "keyed failure", "cancel"])

@@ -58,7 +58,7 @@ def test_the_checks_find_a_wrong_setting(project, settings, message):
 
 
 def test_the_checks_of_sqlite_and_of_the_defaults(project):
-    """S31.12."""
+    """S31.3, S31.12."""
     waits, base = {"transaction_mode": "IMMEDIATE"}, project.folder.as_uri()
     # The database's NAME and OPTIONS, the backend's OPTIONS, and a part of each message.
     cases = [
@@ -82,6 +82,10 @@ def test_the_checks_of_sqlite_and_of_the_defaults(project):
         (":memory:", {}, {"defaults": {"timeout": -1}}, ["E001) timeout must be"]),
         (":memory:", {}, {"defaults": {"retry": 3}}, ["cannot have 'retry'"]),
         (":memory:", {}, {"defaults": {"cache": "arguments"}}, ["cannot have 'cache'"]),
+        *(
+            (":memory:", {}, {"defaults": {name: 1}}, [f"cannot have {name!r}"])
+            for name in ("every", "cron", "cache_by", "version", "migrate", "limit_by")
+        ),
         (":memory:", {}, {"defaults": 3}, ["must be a dict"]),
         (":memory:", {}, {"show_payloads": "false"}, ["must be True or False"]),
     ]

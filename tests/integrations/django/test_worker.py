@@ -44,6 +44,20 @@ def test_a_shared_limit_and_the_defaults_hold_for_a_task_that_the_worker_has_not
     assert project.queue.get_task(second).status is TaskStatus.PENDING
 
 
+def test_a_default_limit_counts_for_each_function(project):
+    """S31.3."""
+    project.configure(
+        "import durable_queue; OPTIONS['defaults'] = {'rate_limit': durable_queue.RateLimit(1, per=3600)}"
+    )
+    first, second, other = project.value(
+        "[one.enqueue('ada').id for one in (jobs.echo, jobs.echo, jobs.add_user)]"
+    )
+    with project.serve("run_tasks"):
+        assert {project.outcome(one).status for one in (first, other)} == {TaskStatus.COMPLETED}
+
+    assert project.queue.get_task(second).status is TaskStatus.PENDING
+
+
 LINKS = """
 from django.tasks import task
 from django.tasks.signals import task_finished

@@ -86,6 +86,24 @@ async def test_a_restored_file_is_used_once_the_storage_is_opened_again(file):
             restore(file)
 
 
+async def test_a_moved_file_is_still_read_and_takes_tasks_once_it_is_back(file):
+    """S10.9."""
+    async with SqliteQueueStorage(file) as storage:
+        queue = DurableQueue(storage)
+        queue.register(Work, succeed)
+        first = await queue.enqueue(Work(1))
+        moved = file.rename(file.with_name("moved.db"))
+        with pytest.raises(StorageError, match="moved, replaced or deleted"):
+            await queue.enqueue(Work(2))
+        assert [one.id for one in await queue.get_tasks()] == [first]
+
+        moved.rename(file)
+        last = await queue.enqueue(Work(3))
+
+    async with SqliteQueueStorage(file) as storage:
+        assert {one.id for one in await storage.get_all()} == {first, last}
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has locks that tell whose log it is")
 @pytest.mark.parametrize("lose", [Path.unlink, restore])
 async def test_a_file_is_refused_while_the_one_before_it_is_open(file, lose):

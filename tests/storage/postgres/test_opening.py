@@ -53,6 +53,15 @@ async def test_programs_that_start_together_make_the_schema_once(open_postgres, 
     assert postgres.execute(f"TABLE {schema}.durable_queue_migrations") == ALL_VERSIONS
 
 
+async def test_tasks_and_edges_are_autovacuumed_early(open_postgres, postgres, schema):
+    """S28.1."""
+    query = "SELECT reloptions FROM pg_class WHERE oid = %s::regclass"
+    async with open_postgres():
+        for table in "tasks", "edges":
+            [(options,)] = postgres.execute(query, [f"{schema}.{table}"])
+            assert {"autovacuum_vacuum_threshold=1000", "autovacuum_vacuum_scale_factor=0.01"} <= set(options)
+
+
 async def test_a_migration_is_whole_or_nothing_and_keeps_the_tasks(
     open_postgres, postgres, schema, monkeypatch
 ):

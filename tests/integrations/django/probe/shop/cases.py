@@ -44,6 +44,18 @@ def names():
     return list(User.objects.order_by("pk").values_list("username", flat=True))
 
 
+def ids_sent_with(signal, test):
+    """Return a list that gets the id of each task for which the signal is sent during the test."""
+    ids = []
+
+    def receive(task_result, **_):
+        ids.append(task_result.id)
+
+    signal.connect(receive)
+    test.addCleanup(signal.disconnect, receive)
+    return ids
+
+
 def with_backend(**entries):
     return override_settings(TASKS={"default": {"BACKEND": "durable_queue.django.Backend", **entries}})
 
@@ -131,6 +143,21 @@ class Results(SimpleTestCase):
             ],
         )
         self.assertEqual([record.exc_info[0] for record in log.records], [jobs.OutOfStockError])
+
+    def test_a_cancelled_task_sends_no_task_finished(self):
+        seen = ids_sent_with(signals.task_finished, self)
+        cancelled, completed = jobs.echo.using(priority=-1).enqueue(), jobs.echo.enqueue()
+
+        def cancel(**_):
+            get_queue().cancel(cancelled.id)
+
+        # The cancel comes while tasks run, because only then are the queue's events turned into signals.
+        signals.task_started.connect(cancel)
+        self.addCleanup(signals.task_started.disconnect, cancel)
+        with run_tasks():
+            pass
+        self.assertEqual(get_queue().get_task(cancelled.id).status.value, "cancelled")
+        self.assertEqual(seen, [completed.id])
 
     def test_an_id_that_is_not_of_the_task_has_no_result(self):
         for task_id in "123", 123, "", " ", "\0", "\ud800", "x" * 5000, enqueue(tasks.count_users.bind()):
@@ -272,6 +299,12 @@ class WithRows:
         self.assertEqual(names(), ["kept"])
         self.assertEqual(jobs.add_user.get_result(kept.id).enqueued_at, kept.enqueued_at)
         self.assertRaises(TaskResultDoesNotExist, dropped.refresh)
+
+    def test_task_enqueued_is_sent_before_the_commit(self):
+        seen = ids_sent_with(signals.task_enqueued, self)
+        with transaction.atomic():
+            result = jobs.echo.enqueue()
+            self.assertEqual((seen, get_queue().get_tasks()), ([result.id], []))
 
     def test_tasks_wait_for_the_block_and_run_once_by_priority(self):
         early = jobs.add_user.enqueue("low")
