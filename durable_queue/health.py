@@ -144,11 +144,11 @@ class QueueHealth:
             to the consumer, or of the count. It is ``"record_locked"`` for a `RecordLockedError`, ``"certificate"``
             for a TLS certificate that is refused or missing, and ``"other"`` for an error of another class.
             Later releases may add values.
-        recovery: what the last start has recovered; None before the first. If each start retries or fails tasks, the
-            program does not stop gracefully.
+        recovery: what the last start has recovered; None before the first. If it has retried or failed tasks after
+            every start, your program is not stopping gracefully.
         file_bytes: the size of the storage's file; None where there is none.
-        log_bytes: the size of the write-ahead log beside it. Far above 64 MiB, another program keeps a read
-            transaction open.
+        log_bytes: the size of the write-ahead log beside it. A size far above 64 MiB means that another program keeps
+            a read transaction open.
         warning: a warning about the storage for the operator, or None: why the consumer gave no answer, the
             `storage_fault` in words, or a SQLite version that can corrupt a file with several writers.
         consumer: the other process that consumes the storage, if there is one. Run state, slots, throughput, durations,

@@ -173,16 +173,16 @@ def _seeing_keywords(init: _Init) -> _Init:
 
 @_guard_public_coroutines
 class DurableQueue(QueueBase):
-    """A persistent queue of tasks with dependencies, for programs that use asyncio. Others use `BlockingQueue`.
+    """A persistent queue of tasks with dependencies, for programs that use asyncio. Without asyncio, use `BlockingQueue`.
 
     ``async with`` starts the queue and closes it. Most programs need only the options `tasks` and
     `max_concurrent_tasks`, and five methods:
 
-    * `enqueue` stores a call as a task, and returns its id.
-    * `result` waits for the result of a task.
-    * `cancel` cancels a task.
-    * `retry` runs a failed or cancelled task again.
-    * `explain` says why a task does not run.
+    * Call `enqueue` to store a call as a task, and get its id.
+    * Call `result` to wait for the result of a task.
+    * Call `cancel` to cancel a task.
+    * Call `retry` to run a failed or cancelled task again.
+    * Call `explain` to learn why a task does not run.
 
     The queue belongs to the event loop that first uses it, until it is stopped. A call from another loop raises
     `QueueStateError`. From another thread, use `asyncio.run_coroutine_threadsafe`.
@@ -525,7 +525,8 @@ class DurableQueue(QueueBase):
 
         Every attempt counts. A task that has to wait keeps its place, and does not delay tasks of other functions.
 
-        For a limit on each key of one function, prefer the option `limit_by` of `register`.
+        For a limit on each key of one function, prefer the option `limit_by` of `register`. With `key_of`, all tasks
+        that take an output share one count.
 
         Args:
             name: the name of the limit, which `explain` shows.

@@ -119,11 +119,11 @@ def test_the_python_of_a_page_runs(page, run_page, tmp_path_factory):
             asyncio.run(value(*folder)) if inspect.iscoroutinefunction(value) else value(*folder)
 
 
-def test_the_service_works(run_page):
-    """Its page only defines it, because it runs until a signal."""
+def test_the_services_work(run_page):
+    """Their page only defines them, because they run until a signal."""
     page = run_page(ROOT / "docs" / "how-to" / "run-a-service.md")
 
-    async def serve_one_mail():
+    async def serve_one_mail(service):
         sent = asyncio.Event()
 
         @task
@@ -134,13 +134,17 @@ def test_the_service_works(run_page):
         async with page.DurableQueue("mail.db", tasks=[send], start=False) as queue:
             await queue.enqueue(send.bind("ada"))
         before = signal.getsignal(signal.SIGTERM)
-        serving = asyncio.create_task(page.serve())
+        serving = asyncio.create_task(service())
         await sent.wait()
         assert signal.getsignal(signal.SIGTERM) != before
         signal.raise_signal(signal.SIGTERM)
         await serving
 
-    asyncio.run(serve_one_mail())
+    async def supervised():
+        await page.serve_or_exit(page.DurableQueue("mail.db", tasks=[page.send]))
+
+    asyncio.run(serve_one_mail(page.serve))
+    asyncio.run(serve_one_mail(supervised))
 
 
 def test_the_migration_example_reads_the_first_version(run_page):

@@ -201,8 +201,8 @@ class TaskContext:
     ) -> Coroutine[Any, Any, Any]:
         """Call a function once for this task, store its result as JSON, and return the result as a JSON value.
 
-        Await the step, or pass it to `call`. A step that never runs fails the attempt. But its error goes unnoticed if
-        it runs in an asyncio task that you never await.
+        Await the step, or pass it to `call`. A step that never runs fails the attempt. If you start a step in an
+        asyncio task and never await that task, an error of the step goes unnoticed.
 
         A later attempt gets the stored result without a call. A step that raises is not stored, and can be tried again.
         If the program crashes after the function's effect and before the result is stored, the function is called

@@ -162,13 +162,18 @@ def test_the_example_in_the_help_is_a_jobs_file(cli):
 
 
 def test_the_reference_names_only_options_that_exist(cli):
-    commands = re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)
-    helps = "".join(cli(f"{command} --help").out for command in commands)
-    option = re.compile(r"--[a-z][a-z-]+")
-    named = set(option.findall((ROOT / "docs/reference/command.md").read_text("utf-8")))
+    def options_in(text):
+        return set(re.findall(r"--[a-z][a-z-]+", text))
 
-    assert named
-    assert named <= set(option.findall(helps))
+    commands = re.findall(r"^    (\w+)", cli("--help").out, re.MULTILINE)
+    options = {command: options_in(cli(f"{command} --help").out) for command in commands}
+    page = (ROOT / "docs/reference/command.md").read_text("utf-8")
+    rows = re.findall(r"^\| `([a-z]+)` \|(.*)", page, re.MULTILINE)
+
+    assert rows
+    assert [command for command, rule in rows if options_in(rule) - options[command]] == []
+    assert options_in(page) <= set().union(*options.values())
+    assert options_in((ROOT / "docs/reference/jobs-file.md").read_text("utf-8")) <= options["run"]
 
 
 @needs_sh

@@ -140,7 +140,7 @@ async def test_a_queue_whose_storage_is_closed_becomes_idle(clock, file, opened_
         for _ in range(5):
             clock.advance(SECOND)
             await settle()
-        assert [str(event.error) for event in failures] == [CLOSED]
+        assert [(str(event.error), event.is_final) for event in failures] == [(CLOSED, True)]
     assert [record.getMessage() for record in caplog.records] == [CLOSED]
     assert handler.cancelled.is_set()
     assert await queue.stop() == []

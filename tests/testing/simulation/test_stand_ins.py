@@ -99,7 +99,7 @@ def test_a_spy_reaches_the_real_function():
     assert (spy.call_count, async_spy.call_count) == (1, 1)
 
 
-def test_a_cached_caller_neither_warns_nor_keeps_the_fake_result(caplog):
+def test_a_result_from_a_stand_in_gets_no_warning_and_is_no_hit_for_the_real_function(caplog):
     """S33.7."""
     storage, cached = MemoryQueueStorage(), task(twice, cache=True)
     with simulate(stand_ins={add: mock.Mock(return_value=7)}):
