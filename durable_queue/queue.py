@@ -173,10 +173,10 @@ def _seeing_keywords(init: _Init) -> _Init:
 
 @_guard_public_coroutines
 class DurableQueue(QueueBase):
-    """A persistent queue of tasks with dependencies, for programs that use asyncio. Without asyncio, use `BlockingQueue`.
+    """A persistent queue of tasks with dependencies, for programs that use asyncio.
 
-    ``async with`` starts the queue and closes it. Most programs need only the options `tasks` and
-    `max_concurrent_tasks`, and five methods:
+    Without asyncio, use `BlockingQueue`. ``async with`` starts the queue and closes it. Most programs need only the
+    options `tasks` and `max_concurrent_tasks`, and five methods:
 
     * Call `enqueue` to store a call as a task, and get its id.
     * Call `result` to wait for the result of a task.

@@ -133,10 +133,10 @@ async def _advance(queue: DurableQueue, clock: FakeQueueClock, delta: timedelta)
         other = clock.next_timer_at(ignoring=polls)
         attempt = None if has_tried else standby.timer
         when = clock.next_timer_at(ignoring=[poll for poll in polls if poll is not attempt])
-        if when is None or (step := when - clock.now()) > left:
+        if when is None or (span := when - clock.now()) > left:
             break
-        clock.advance(step)
-        left -= step
+        clock.advance(span)
+        left -= span
         has_tried = when != other
         await _settle(queue)
     clock.advance(left)
