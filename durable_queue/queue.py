@@ -175,8 +175,10 @@ def _seeing_keywords(init: _Init) -> _Init:
 class DurableQueue(QueueBase):
     """A persistent queue of tasks with dependencies, for programs that use asyncio.
 
-    Without asyncio, use `BlockingQueue`. ``async with`` starts the queue and closes it. Most programs need only the
-    options `tasks` and `max_concurrent_tasks`, and five methods:
+    Without asyncio, use `BlockingQueue`.
+
+    ``async with`` starts a `DurableQueue` and closes it. Most programs need only the options `tasks` and
+    `max_concurrent_tasks`, and five methods:
 
     * Call `enqueue` to store a call as a task, and get its id.
     * Call `result` to wait for the result of a task.
@@ -222,8 +224,8 @@ class DurableQueue(QueueBase):
             does not set its own. See `register`.
         on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task waits for
             a program that has one, and with ``"fail"`` it fails. By default the task is held. But if its task class is
-            registered without a handler, the default is to fail the task. A task that was already held for this
-            reason stays held until you `release` or `cancel` it.
+            registered without a handler, the default is to fail the task. ``"fail"`` does not affect a task that is
+            held already. To give such a task up, `cancel` it.
         resolve_type: a function that gets the type name of a stored task which is not registered, and returns its task
             function or None. The queue registers the result under that name. The function is called in a thread when
             such a task is about to start, and no task starts meanwhile. If it returns None or raises,
