@@ -345,7 +345,8 @@ def test_a_terminal_gets_one_bar_below_all_other_output():
     ):
         until(lambda: any(" 1/5 " in line for line in terminal.lines()))
         Path("block first").unlink()
-        until(lambda: terminal.lines()[-1] == "True")
+        # The screen is blank for a moment, after the bar is erased and before the first line is printed.
+        until(terminal.lines, lambda lines: "True" in lines)
         assert process.wait() == 0
         printed, warning, _, logged, bar, summary, result, _ = terminal.lines()
     assert (printed, logged, result) == ("a printed line", "a log line", " ".join(names))

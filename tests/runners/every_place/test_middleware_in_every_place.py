@@ -89,11 +89,12 @@ def test_middleware_sees_a_timeout_as_one(place, tmp_path):
     """S25.2."""
     place.register(timeout=timedelta(milliseconds=20))
     notes = tmp_path / "notes"
+    notes.touch()
 
     task = place.run(cases.until_asked, "raise", metadata={"notes": str(notes)})
 
     assert_task(task, "failed", error_type="TaskTimeoutError")
-    until(lambda: notes.read_text().splitlines()[-1].startswith("outer"))
+    until(notes.read_text, lambda text: "outer sees" in text)
     assert notes.read_text().splitlines()[-1] == "outer sees TaskTimeoutError"
 
 
