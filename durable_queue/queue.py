@@ -178,7 +178,7 @@ class DurableQueue(QueueBase):
     Without asyncio, use `BlockingQueue`.
 
     ``async with`` starts a `DurableQueue` and closes it. Most programs need only the options `tasks` and
-    `max_concurrent_tasks`, and five methods:
+    `max_concurrent_tasks`, and five methods, which you await:
 
     * Call `enqueue` to store a call as a task, and get its id.
     * Call `result` to wait for the result of a task.
@@ -220,12 +220,12 @@ class DurableQueue(QueueBase):
         max_interruptions: how many crashes may interrupt one task. The next crash fails the task, whatever its retry
             policy. None is no limit.
         rerun_interrupted: applies only to task classes, and not to task functions. A class that is registered without
-            its own `rerun_interrupted` gets this value. If you pass False, the log warns of each task function that
-            does not set its own. See `register`.
-        on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task waits for
-            a program that has one, and with ``"fail"`` it fails. By default the task is held. But if its task class is
-            registered without a handler, the default is to fail the task. ``"fail"`` does not affect a task that is
-            held already. To give such a task up, `cancel` it.
+            its own `rerun_interrupted` gets this value. If you pass False explicitly, the log warns of each task
+            function that does not set its own. See `register`.
+        on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task is
+            parked: it waits for a program that has a handler. With ``"fail"`` it fails. The default is ``"hold"``, but
+            ``"fail"`` for a task class that is registered without a handler. ``"fail"`` does not fail a task that is
+            parked already. To give such a task up, `cancel` it.
         resolve_type: a function that gets the type name of a stored task which is not registered, and returns its task
             function or None. The queue registers the result under that name. The function is called in a thread when
             such a task is about to start, and no task starts meanwhile. If it returns None or raises,
@@ -404,7 +404,8 @@ class DurableQueue(QueueBase):
             retry_policy: other waits, instead of `retries`, from `RetryPolicy.fixed` or `RetryPolicy.exponential`. It
                 applies to the tasks that are enqueued without a policy of their own.
             retry_if: a function that gets the exception and returns whether to retry. By default every exception may be
-                retried.
+                retried. The function gets an exception group as a whole. If it declines a group of one error, it is
+                asked about that error too. The same holds for `retry_delay`.
             retry_delay: a function that gets the exception and returns how long to wait. If it returns None, the usual
                 wait applies.
             timeout: how long one attempt may take. A function in a thread has to check for the timeout, with
@@ -441,8 +442,8 @@ class DurableQueue(QueueBase):
                 tasks still run.
             version: the version of the arguments, counted from 1, which is stored with each task. A task of a newer
                 version waits for a program that knows that version. With another version, a cached function runs again.
-                Giving a version also turns off the cache's warnings about globals, modules and files that it does not
-                compare.
+                Giving a version also turns off the cache's warnings about globals, modules and file names in the code.
+                The warning about a `str` argument that names a file stays.
             migrate: a function that gets the stored arguments as a dict and their version, and returns the arguments
                 for the next version. It may change the dict. It is called before each attempt of an older task, once
                 for each missing version. If it raises, the task fails. Without it, older arguments are decoded as they
@@ -756,8 +757,8 @@ class DurableQueue(QueueBase):
                 UTC, and returns a call or an instance. That function must be fast and not ``async``. It is called when
                 the previous run starts, possibly more than once.
             every: the time from one planned run to the next. The first run is that long from now.
-            cron: a cron expression of five fields, such as ``"0 3 * * *"`` for 03:00 every day. It needs the extra
-                ``durable-queue[cron]``.
+            cron: a cron expression of five fields, such as ``"0 3 * * *"`` for 03:00 every day. In the last field, 0
+                and 7 are Sunday, and names such as ``mon-fri`` work too. It needs the extra ``durable-queue[cron]``.
             timezone: the time zone of `cron`, such as ``"Europe/Berlin"``, or ``"local"`` for that of this computer. By
                 default it is UTC.
             retry_policy: the retry policy of each run. By default a run has that of its call, or else that of its
@@ -1377,7 +1378,8 @@ class DurableQueue(QueueBase):
         The priority also goes to the unfinished inputs and children that had the same priority, unless they have a
         key. The tasks that a running attempt adds get the new priority too.
 
-        The next run of a schedule takes only ``delay=0``. That stores an extra run, and all planned times stay.
+        The next run of a schedule takes only ``delay=0``. That stores an extra run with the same arguments, and all
+        planned times stay.
 
         Args:
             task_id: the id of the task.

@@ -333,7 +333,7 @@ class StoredTask:
         last_failure: the last failure, or None.
         cancel_requested: whether a running task was asked to stop.
         priority: higher starts first.
-        depends_on: the ids it depends on, each once.
+        depends_on: the ids it depends on, each once. The queue adds some itself, such as those of the task's inputs.
         on_dependency_failure: see `DependencyFailurePolicy`.
         group: the name of its group, or None.
         hand_off_reference: what the outside work answers with, or None.

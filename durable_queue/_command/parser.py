@@ -371,7 +371,8 @@ class Parser:
             "--grace",
             metavar="TIME",
             type=_grace,
-            help="how long running tasks may take after a signal (default: the queue's stop_grace, or no limit)",
+            help="how long running tasks may take after a signal, such as 8 or 2m "
+            "(default: the queue's stop_grace, or no limit)",
         )
         add(
             "--log-level",

@@ -421,7 +421,8 @@ class BlockingQueue:
         """Start a coroutine in the queue's event loop, and return a future without waiting.
 
         This keeps a GUI from freezing, as in ``queue.begin(queue.asynchronous.cancel(task_id))``. The coroutines start
-        in the order of the calls. The first call on a queue does wait until the storage is open.
+        in the order of the calls. The first call on a queue does wait until the storage is open. `close` cancels
+        the coroutines that have not ended.
 
         Returns:
             A future for the coroutine's result or error. Cancelling the future cancels the coroutine. The future's

@@ -37,6 +37,9 @@ def with_worker(application: _Application) -> _Application:
 
     The worker starts with the server under ``runserver``, gunicorn, uWSGI, and ASGI servers with the lifespan protocol,
     such as uvicorn. Under other servers it starts at the first request. It never starts in tests or in other commands.
+
+    If a signal ends one of those other servers, running tasks get no grace period. They also get none if uWSGI stops a
+    process that is answering a request.
     """
     if _is_runserver() and not _is_reloader():
         if threading.current_thread() is threading.main_thread():

@@ -30,6 +30,9 @@ class run_tasks:  # noqa: N801 - it is used like a function, as Django's `overri
     call ``get_queue().reschedule(result.id, delay=0)`` in the block. ``get_queue().get_tasks()`` lists the tasks
     without running them.
 
+    Every task runs in a thread, and no rate limit applies. Under ``manage.py test``, the tests of a plain
+    ``unittest.TestCase`` share one queue, so use Django's test classes.
+
     A task that fails raises nothing here. Its traceback is logged, and its result has the status ``FAILED``.
     In an ``async`` test, write ``async with run_tasks():``.
 

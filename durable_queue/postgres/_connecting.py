@@ -132,7 +132,7 @@ def _refusal(address: Address, error: Exception) -> StorageError:
             if re.search(words, _QUOTED.sub('""', line)):
                 error_class = CertificateError if words == _CERTIFICATE else StorageError
                 return error_class(message(line, advice), kind=kind)
-    text = message(first_line(error), "check the address, and that the server runs")
+    text = message(first_line(error), "check the address, and that the server runs and admits this machine")
     if isinstance(error, psycopg.errors.ConnectionTimeout):
         return ConnectTimeoutError(text)
     return StorageError(text, kind="unreachable")

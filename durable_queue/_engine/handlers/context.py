@@ -228,7 +228,8 @@ class TaskContext:
         """Return an idempotency key for the step of this name.
 
         The key has 32 hex digits. It is made from the task's type, its `idempotency_key` and the name. So it stays the
-        same after ``retry(fresh=True)``. To have a service repeat its effect, enqueue a new task.
+        same after ``retry(fresh=True)``. To have a service repeat its effect, enqueue a new task. If the old task
+        had a `key` or an `idempotency_key`, give the new task another.
         """
         parts = (self._backend.task.type, self.idempotency_key, check_name(name, "the name of a step"))
         return blake2b("\0".join(parts).encode(), digest_size=16).hexdigest()
