@@ -2,6 +2,7 @@
 
 Closing the window gives the running downloads a minute. They are requeued at once if the user also closes the small
 window that says so, or logs out. They go on after the computer has slept, if their connections have survived.
+The log-out is tested only on Linux, with simulated messages from the window manager.
 """
 
 import asyncio
@@ -41,7 +42,7 @@ def show() -> None:
     """Stand for a message from a second instance to the first, which deletes the task before it is due.
 
     The first instance then raises its window, and the second exits. If the first is closing, the message stays, and
-    the second takes over. A task that has to run would not do: it cannot start while the queue is paused or busy.
+    the second takes over. The message is never run, because a paused or busy queue would not start it.
     """
 
 
@@ -90,7 +91,7 @@ def download(url: str) -> str:
 
 
 def status_of(task: StoredTask) -> str:
-    """Return the word for the column "Status". A hold does not change a task's own status."""
+    """Return the word for the column "Status". A held task keeps its status, so look at `hold_reason` too."""
     if task.hold_reason == "requested" and not task.status.is_terminal:
         return "pausing" if task.status == "running" else "paused"
     return str(task.status)

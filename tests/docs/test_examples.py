@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import task
+from durable_queue import TaskFailedError, run, task
 from durable_queue.serialization import make_converter
 from tests.docs.pages import PAGES, ROOT, Block, blocks, name_of
 from tests.docs.quiet import python_path, twice_without_warnings
@@ -145,6 +145,49 @@ def test_the_services_work(run_page):
 
     asyncio.run(serve_one_mail(page.serve))
     asyncio.run(serve_one_mail(supervised))
+
+
+SCRIPT_GUIDE = ROOT / "docs" / "how-to" / "resume-a-script.md"
+
+
+def test_the_tool_of_the_script_guide_finds_duplicates(run_page, monkeypatch, capsys):
+    """Its page only defines it, because it needs arguments."""
+    page = run_page(SCRIPT_GUIDE)
+    folder = Path("papers")
+    folder.mkdir()
+    for name, text in {"a": "same", "b": "same", "c": "other"}.items():
+        (folder / name).write_text(text)
+    monkeypatch.setattr(sys, "argv", ["tool", "papers"])
+    capsys.readouterr()
+
+    page.main()
+    assert capsys.readouterr().out == f"{folder / 'a'} = {folder / 'b'}\n"
+
+    (folder / "b").write_text("other")
+    page.main()
+    assert capsys.readouterr().out == f"{folder / 'b'} = {folder / 'c'}\n"
+
+
+def test_the_uncached_script_of_the_guide_goes_on_without_the_new_address(run_page):
+    page = run_page(SCRIPT_GUIDE)
+    sent, unreachable = [], {"bob"}
+
+    def deliver(_greeting, address):
+        if address in unreachable:
+            raise ConnectionError
+        sent.append(address)
+
+    page.print = deliver
+    addresses = Path("addresses.txt")
+    addresses.write_text("ada bob")
+    with pytest.raises(TaskFailedError):
+        run(page.mail_all.bind(addresses), "all.db")
+
+    unreachable.clear()
+    addresses.write_text("ada bob eve")
+    run(page.mail_all.bind(addresses), "all.db")
+
+    assert sent == ["ada", "bob"]
 
 
 def test_the_migration_example_reads_the_first_version(run_page):

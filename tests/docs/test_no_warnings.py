@@ -57,6 +57,14 @@ def test_the_programs_of_the_readme_on_the_adapter_of_the_guide(tmp_path):
     assert run_twice(tmp_path, source) == [f"New photo: https://example.com/cat.jpg\n{words} words\n"] * 2
 
 
+@twice_without_warnings("counting_storage.py")
+def test_the_wrapper_of_the_guide_counts_the_writes_of_a_task(tmp_path):
+    source = (ROOT / "docs" / "examples" / "counting_storage.py").read_text("utf-8")
+    for printed in run_twice(tmp_path, source):
+        assert printed.startswith("Hello, Ada\n")
+        assert "\napply " in printed
+
+
 ADAPTER_AND_MIDDLEWARE = """
 from docs.examples.json_file_storage import AtomicJsonFileStorage, JsonFileStorage
 from docs.examples.sentry_middleware import report_errors
