@@ -16,7 +16,7 @@ TWICE_A_MINUTE = RetryPolicy.fixed(max_attempts=10_000, delay=30)
 
 @task(retry_policy=TWICE_A_MINUTE, retry_if=lambda error: getattr(error, "code", 503) in BUSY)
 def upload(text: str) -> None:
-    # As an argument, the address would be stored. Retries would then use it after the user has corrected it.
+    # The address is not an argument, so that a retry uses the address that the user has corrected.
     request = Request(sys.argv[1], text.encode(), {"Content-Type": "text/plain"}, method="PUT")
     urlopen(request, timeout=30).close()
 

@@ -16,7 +16,7 @@ def post_worker_init(_worker: object) -> None:
     start_once()
     _cleanup.callback(queue.close, grace=GRACE)
     # stop_on_signals opens the storage, so skip it while the database is down.
-    # Without it, the worker stops its queue only after its last response.
+    # If it is skipped, the worker stops its queue only after its last response.
     if queue.run_state is not RunState.IDLE:
         _cleanup.enter_context(stop_on_signals(queue, grace=GRACE))
 

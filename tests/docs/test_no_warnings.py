@@ -61,8 +61,9 @@ def test_the_programs_of_the_readme_on_the_adapter_of_the_guide(tmp_path):
 def test_the_wrapper_of_the_guide_counts_the_writes_of_a_task(tmp_path):
     source = (ROOT / "docs" / "examples" / "counting_storage.py").read_text("utf-8")
     for printed in run_twice(tmp_path, source):
-        assert printed.startswith("Hello, Ada\n")
-        assert "\napply " in printed
+        greeting, *counts = printed.splitlines()
+        assert greeting == "Hello, Ada"
+        assert int(dict(map(str.split, counts))["apply"]) > 1
 
 
 ADAPTER_AND_MIDDLEWARE = """
