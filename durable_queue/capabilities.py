@@ -52,8 +52,8 @@ class Capability(Flag):
     """It keeps `metadata`. Without it, a task that has any is refused."""
     ENCRYPTION = auto()
     """It keeps `KeysInUse`, refuses new tasks that do not fit them, and has `rewrite_results`. Encryption works
-    without it, but a wrong key is then noticed only for each task. A program without any key then stores its tasks
-    unencrypted."""
+    without it, but a wrong key is then noticed only for each task. Without this capability, a program that has no key
+    stores its tasks unencrypted."""
     CACHE = auto()
     """It keeps the results of cached functions: it has `get_entries` and `purge_entries`, and `apply`
     takes `SaveEntry`. Needs `ATOMIC`."""
