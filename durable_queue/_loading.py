@@ -58,6 +58,8 @@ def _imports() -> Iterator[None]:
     yield
     import durable_queue._engine.consumer
     import durable_queue._engine.loop.lanes
+    import durable_queue._engine.merging.attempt
+    import durable_queue._engine.merging.search
     import durable_queue.limits
     import durable_queue.preview
 

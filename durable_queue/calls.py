@@ -19,6 +19,7 @@ from durable_queue._util.signatures import (
     CallForm,
     Forms,
     Unwrapped,
+    batched_of,
     signature_of,
     wrappers_of,
 )
@@ -197,6 +198,7 @@ class Declaration:
         self._positions = tuple(parameters) if is_positional else ()
         self._forms = Forms(self.signature)
         self._all_positional = self._forms.of(self._positions, {})
+        self._batched = batched_of(function)
         # A spawned process knows the main module by another name.
         module = "__main__" if function.__module__ == "__mp_main__" else function.__module__
         stored_as = "" if options.get("type") is None else f" as {options['type']!r}"
@@ -211,6 +213,10 @@ class Declaration:
         return Declaration, (self.function, self.function, {"type": self.options.get("type")})
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Call[Any]:
+        if self._batched is not None:
+            self._batched.check_item(
+                dict(zip(self.signature.parameters, args, strict=False)).get(self._batched.parameter)
+            )
         if args and not kwargs and len(args) == len(self._positions):
             # `Signature.bind` would be half of what a function task costs more than a class task.
             return Call(
@@ -244,6 +250,8 @@ class Declaration:
 
     def _other_cause(self) -> str:
         """Return what else may be wrong if the arguments of `bind` do not fit the parameters."""
+        if self._batched is not None:
+            return ". It is batched, so bind one item as the first argument, by position"
         hiding = [
             name
             for name, own in wrappers_of(getattr(self.function, "__func__", self.function))

@@ -72,6 +72,7 @@ class Situation:
         free_slots: how many of them are free.
         running: the ids of the tasks that hold one.
         overdue: those of them whose threads go on although their timeouts passed some seconds ago.
+        overdue_slots: how many slots those hold. The tasks of a batched function share one.
         storage: the failure of the storage that concerns every task, or None.
         has_handler: whether a handler is registered for a type name.
         parked_failure: why this program cannot run a task at all, or None.
@@ -89,6 +90,7 @@ class Situation:
     free_slots: int
     running: Collection[str]
     overdue: Collection[str] = ()
+    overdue_slots: int = 0
     storage: ExplanationReason | None
     has_handler: Callable[[str], bool]
     parked_failure: Callable[[StoredTask], TaskFailure | None]
@@ -291,7 +293,7 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
         reasons.append(ExplanationReason(kind=kind, is_for_standby=situation.run_state is RunState.STANDBY))
     reasons += storage
     if not reasons and situation.free_slots <= 0:
-        is_overdue = len(situation.overdue) >= situation.slots
+        is_overdue = situation.overdue_slots >= situation.slots
         # After the number of slots was lowered, more may still be taken.
         taken = situation.slots - situation.free_slots
         reasons.append(ExplanationReason(kind=ReasonKind.SLOTS, count=taken, is_overdue=is_overdue))

@@ -41,6 +41,15 @@ def may_have_to_wait(task: StoredTask) -> bool:
     )
 
 
+def is_last_run(task: StoredTask, attempt: int, interruption_of: Callable[[StoredTask], Interrupted]) -> bool:
+    """Whether a task was interrupted before, and would fail for good if an attempt were interrupted too."""
+    if not task.interruptions:
+        return False
+    rule = interruption_of(task)
+    is_last_attempt = rule.uses_attempt and attempt >= task.retry_policy.max_attempts
+    return is_last_attempt or not rule.allows_another(task)
+
+
 class Precedence:
     """Finds the task that a ready one has to wait for.
 
@@ -109,9 +118,13 @@ class Precedence:
 
     def begin_claims(self, tx: Transaction) -> None:
         """Note that a new search for tasks to claim begins."""
+        self.drop_outdated_searches(tx)
+        self.holds_back = False
+
+    def drop_outdated_searches(self, tx: Transaction) -> None:
+        """Forget the earlier searches of trees if a transaction under way may have changed their answers."""
         if self._searches and may_change_trees(tx):
             self._searches.clear()
-        self.holds_back = False
 
     def open_lines(self, tx: Transaction, running: Iterable[StoredTask]) -> None:
         """Open the lines of the tasks that may not have to wait any more, beside the `running` ones."""
@@ -193,7 +206,9 @@ class Precedence:
             running = list(running)
             if other := await self._running_with_key_of(tx, task, running):
                 return Wait(Ahead(other, "same_key"), basis=set())
-        if self._is_last_run(task, task.attempts + 1) and (other := self._last_run_among(running)):
+        if is_last_run(task, task.attempts + 1, self._interruption_of) and (
+            other := self._last_run_among(running)
+        ):
             return Wait(Ahead(other, "last_run"), basis=set())
         if task.schedule is not None and self._runs_alone(task.type):
             for run in await tx.group(GROUP, TaskStatus.RETRY_SCHEDULED):
@@ -235,12 +250,6 @@ class Precedence:
         return self._cleanups.last_at_work(wait, changed, tx.now)
 
     def _last_run_among(self, running: Iterable[StoredTask]) -> StoredTask | None:
-        return next((task for task in running if self._is_last_run(task, task.attempts)), None)
-
-    def _is_last_run(self, task: StoredTask, attempt: int) -> bool:
-        """Whether a task was interrupted before, and would fail for good if an attempt were interrupted too."""
-        if not task.interruptions:
-            return False
-        rule = self._interruption_of(task)
-        is_last_attempt = rule.uses_attempt and attempt >= task.retry_policy.max_attempts
-        return is_last_attempt or not rule.allows_another(task)
+        return next(
+            (task for task in running if is_last_run(task, task.attempts, self._interruption_of)), None
+        )

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from inspect import Parameter, Signature
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+if TYPE_CHECKING:
+    from durable_queue._util.batched import Batched
 
 CallForm: TypeAlias = tuple[str, ...]
 """See `StoredTask.call_form`."""
@@ -21,6 +25,9 @@ UNWRAPPED = "@"
 
 MAY_BE_SUPPLIED: Any = object()
 """The default of a required parameter that a decorator may supply. It is never passed."""
+
+BATCHED = "_durable_queue_batched"
+"""The attribute in which a function keeps its `Batched`. `functools.wraps` copies it to further wrappers."""
 
 BY_POSITION = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 BY_NAME = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
@@ -85,6 +92,14 @@ def _takes(signature: Signature, args: Sequence[object], kwargs: Mapping[str, ob
     except TypeError:
         return False
     return True
+
+
+def batched_of(function: object) -> Batched | None:
+    """Return what `batched` knows of a function, also through further decorators; None for any other function."""
+    while isinstance(function, partial):
+        function = function.func
+    found: Batched | None = getattr(function, "__dict__", {}).get(BATCHED)
+    return found
 
 
 def stored_var_keyword(form: CallForm | None) -> str | None:

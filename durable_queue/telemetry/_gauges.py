@@ -58,8 +58,8 @@ class Load:
         )
 
     def running(self) -> int:
-        """Return how many attempts hold a slot."""
-        return len(consumer.slots.attempts) if (consumer := self._engine.consumer_if_made) else 0
+        """Return how many slots are taken."""
+        return consumer.slots.used() if (consumer := self._engine.consumer_if_made) else 0
 
     def ready(self) -> int | None:
         """Have the storage count, and return the latest number of ready tasks; an event loop cannot wait for it."""

@@ -56,10 +56,11 @@ PAGES = [
         "handlers.md",
         "Task functions and scripts",
         "The guides are [Resume a script](../../how-to/resume-a-script.md), [Caching](../../how-to/caching.md), "
+        "[Many tasks in one call](../../how-to/batches.md), "
         "[Outputs and children](../../how-to/outputs-and-children.md) and [Long work](../../how-to/long-work.md). "
         "[Field types](../field-types.md) lists what an argument or a result may be.",
         {
-            "durable_queue": "task run TaskContext TaskFunction Call TaskId Middleware Task",
+            "durable_queue": "task run batched TaskContext TaskFunction Call TaskId Middleware Task",
             "durable_queue.serialization": "make_converter task_type_name",
             "durable_queue.dask": "DaskRunner",
         },

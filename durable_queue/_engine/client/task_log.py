@@ -72,9 +72,10 @@ class TaskLog:
                 extra={"task_id": task.id, "task_type": task.type},
             )
 
-    def retry_scheduled(self, task: StoredTask) -> None:
-        """Log a failed attempt, and note a task that keeps failing."""
-        self.attempt_failed(task)
+    def retry_scheduled(self, task: StoredTask, *, is_logged: bool = False) -> None:
+        """Log a failed attempt unless its error is logged already, and note a task that keeps failing."""
+        if not is_logged:
+            self.attempt_failed(task)
         if task.attempts >= MANY_FAILURES and task.retry_policy.max_attempts == ENDLESS:
             self.keeps_failing = task
 

@@ -95,6 +95,7 @@ class Backend(ABC):
         is_in_middleware: whether `call_inside` or `await_inside` is outside the handler, as middleware is.
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
+        item_keys: while it makes the call of a batched function, the idempotency key of each item; otherwise None.
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
@@ -104,6 +105,7 @@ class Backend(ABC):
     programs: Sequence[StartedProgram] = ()
     context: weakref.ref[Any] | None = None
     exceeded: timedelta | None = None
+    item_keys: Sequence[str] | None = None
 
     def __init__(self, task: StoredTask) -> None:
         self.task = task

@@ -78,7 +78,7 @@ class TaskContext:
         """Return the context of the current attempt. It works in a running task, and in the functions that it calls.
 
         Raises:
-            QueueStateError: no task is running here.
+            QueueStateError: no task is running here, or the running function is batched.
         """
         backend = current_backend.get()
         if backend is None:
@@ -86,7 +86,26 @@ class TaskContext:
                 "no task is running here; in a test, write `with durable_queue.testing.make_context():`, and in a "
                 "handler, pass the context to its own threads"
             )
+        if backend.item_keys is not None and not backend.is_in_middleware:
+            raise QueueStateError(
+                "a batched function works for many tasks, so it has no context. TaskContext.idempotency_keys() returns "
+                "the key of each item. For anything else, return the output of an ordinary task function for each item"
+            )
         return context_of(backend)
+
+    @staticmethod
+    def idempotency_keys() -> list[str]:
+        """Return the `idempotency_key` of each item, in a `batched` function. In any other task the list has one key.
+
+        A retry may put an item into another call. So send each key with its item, and not one key for the request.
+
+        Raises:
+            QueueStateError: no task is running here.
+        """
+        backend = current_backend.get()
+        if backend is None or backend.item_keys is None:
+            return [TaskContext.current().idempotency_key]
+        return list(backend.item_keys)
 
     @property
     def metadata(self) -> Mapping[str, str]:

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue.tasks import StoredTask
+
+if TYPE_CHECKING:
+    from durable_queue._engine.merging.pools import Pool
 
 
 class Batch:
@@ -17,7 +21,10 @@ class Batch:
         is_single: whether it is one outcome or one claim of a batch whose write has failed.
         failures: how often its write has failed in a row.
         fault: the fault behind the latest of these failures.
+        pools: the pools of batched tasks for which it has searched further items.
     """
+
+    pools: Sequence[Pool] = ()
 
     def __init__(
         self,

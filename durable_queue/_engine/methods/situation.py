@@ -154,6 +154,9 @@ def _with_consumer(idle: Situation, parts: Parts) -> Situation:
         free_slots=slots.count - parts.failed.slots_used,
         running=slots.attempts.keys(),
         overdue={one.task.id for one in slots.running if one.is_overdue},
+        overdue_slots=slots.used(
+            [one for one in slots.attempts.values() if not (one.is_overdue and one.is_running)]
+        ),
         storage=idle.storage or _common_failure(parts),
         obstacles=obstacles,
         ahead_of=partial(parts.ready.precedence.ahead_of, running=[one.task for one in slots.running]),

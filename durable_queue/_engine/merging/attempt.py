@@ -1,0 +1,228 @@
+"""The attempt of a batched task, which differs from any other only in how its function is called and stopped."""
+
+# ruff: noqa: SLF001 - the attempts of one call act for each other
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any, cast
+
+from durable_queue._core.transaction import Transaction
+from durable_queue._engine.attempts.attempt import Attempt, Owner
+from durable_queue._engine.attempts.local import Services
+from durable_queue._engine.attempts.returns import last_unused
+from durable_queue._engine.merging.pools import Merging
+from durable_queue._engine.merging.shared_call import SharedCall
+from durable_queue._engine.notices import Notice, output_is_unused
+from durable_queue._engine.registry.arguments import Arguments, item_of, with_items
+from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._engine.simulation import resting
+from durable_queue._util.batched import results_of
+from durable_queue.errors import PayloadError
+from durable_queue.outcomes import Completed, Outcome, Requeued
+from durable_queue.tasks import StoredTask, effect_key
+
+OUTLASTS_TIMEOUT = Notice(
+    "outlasts timeout",
+    "a call of {} goes on after its timeout and keeps its slot, because a thread cannot be stopped from outside; "
+    "give its blocking calls a timeout of their own",
+)
+
+
+class _NoResult(Exception):  # noqa: N818 - a signal, not an error
+    """Ends an attempt that gets neither a result nor an error from its call."""
+
+    def __init__(self, outcome: Requeued | None) -> None:
+        self.outcome = outcome
+
+
+class BatchedAttempt(Attempt):
+    """An attempt that waits in a pool, and then shares a call. It is still "preparing" until that call begins."""
+
+    _outlasts_timeout = OUTLASTS_TIMEOUT
+    _type: TaskType
+
+    _arguments: Arguments | None = None
+    _call: SharedCall[BatchedAttempt] | None = None
+    _has_error_of_call = False
+
+    def __init__(
+        self, task: StoredTask, task_type: TaskType, services: Services, owner: Owner, merging: Merging
+    ) -> None:
+        super().__init__(task, task_type, None, services, owner)
+        self._woken: asyncio.Future[None] = self.main_task.get_loop().create_future()
+        self._merging = merging
+        self._pool = merging.add(self, task_type)
+
+    # What the pool and the call need
+
+    @property
+    def may_start(self) -> bool:
+        """Whether it has its item, and its task is not cancelled, held, expired or behind a closed gate."""
+        if self._arguments is None or self._backend.is_cancel_requested or self.task.held:
+            return False
+        return not (self._woken.cancelled() or (self._start is not None and self._start.is_late))
+
+    def enter(self, call: SharedCall[BatchedAttempt]) -> None:
+        """Take note of the call that it has left its pool for."""
+        self._call = call
+
+    def wake(self) -> None:
+        """End the wait for the call, also if that wait has yet to begin."""
+        if not self._woken.done():
+            self._woken.set_result(None)
+
+    def _on_wait_for_equal_call(self) -> None:
+        # The equal call may be in the same pool, so the pool must not wait for this attempt.
+        self._pool.arrive(self)
+
+    # From the pool to the result
+
+    async def _run(self) -> Outcome | None:
+        try:
+            return await super()._run()
+        except _NoResult as signal:
+            return signal.outcome
+
+    def _has_own_thread(self, task_type: TaskType) -> bool:  # noqa: ARG002 - of the base class
+        return False
+
+    async def _call_handler(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:  # noqa: ARG002 - it takes one item
+        """Wait for a call, lead it if that falls to this attempt, and return the result of the own item."""
+        self._phase, self._arguments = "preparing", cast(Arguments, instance)
+        self._pool.arrive(self)
+        await resting(self._services.pacer, self._woken)
+        call = self._call
+        assert call is not None
+        if self is call.leader and self.may_start:
+            await self._lead(call, task_type)
+        self.is_in_thread = False
+        if self not in call.positions or call.is_split:
+            raise _NoResult(Requeued(has_started=False))
+        return self._result_from(call)
+
+    async def _lead(self, call: SharedCall[BatchedAttempt], task_type: TaskType) -> None:
+        """Call the function, and leave what it returns or raises in the call."""
+        batched = task_type.batched
+        assert batched is not None
+        assert self._arguments is not None
+        call.begin()
+        items = [member._begin_call() for member in call.positions]
+        given, self._start = list(items), call.start
+        self._backend.item_keys = [effect_key(member.task) for member in call.positions]
+        try:
+            function = self._stand_in or batched.function
+            returned = await super()._call_handler(task_type, function, with_items(self._arguments, given))
+        except BaseException as error:  # noqa: BLE001 - each attempt raises it again
+            call.error = error, error.__traceback__
+            if isinstance(error, batched.split_on) and len(items) > 1 and not call.is_stopped:
+                call.is_split = True
+                self._merging.groups.split([member.task.id for member in call.positions])
+                self._services.limiter.end_wait(task_type.name)
+        else:
+            try:
+                call.take_results(results_of(returned, items, given))
+            except PayloadError as flaw:
+                call.error, call.is_flawed = (flaw, None), True
+        finally:
+            # The calls that the function has bound may be in the result of any item.
+            call.taken, self._backend.taken = self._backend.taken, ()
+            call.end()
+
+    def _begin_call(self) -> Any:
+        """Count as being called from now on, and return the item."""
+        assert self._arguments is not None
+        self._phase, self.is_in_thread, self._backend.has_begun = "calling", self._type.is_plain, True
+        return item_of(self._arguments)
+
+    def _result_from(self, call: SharedCall[BatchedAttempt]) -> Any:
+        if call.error is None:
+            return call.result_of(self)
+        error, traceback = call.error
+        self._has_error_of_call = True
+        if call.is_flawed:
+            # The error is the queue's own, and another attempt would end in the same way.
+            self._phase = "returned"
+        if self is not call.leader and isinstance(error, KeyboardInterrupt | SystemExit):
+            if isinstance(error, SystemExit):
+                self._backend.raise_if_exit_fails(error)
+            # The leader ends the program. Any item may be the cause, so all tasks are left as after a crash.
+            raise _NoResult(None)
+        # Otherwise the traceback would grow with each attempt that raises the error.
+        raise error.with_traceback(traceback)
+
+    def _end(self, error: BaseException | None) -> None:
+        try:
+            super()._end(error)
+        finally:
+            if self._call is None:
+                self._pool.remove(self)
+            elif self is self._call.leader and not self._call.has_ended:
+                self._call.end()
+            if self.outcome is None:
+                self._release()
+
+    # Stopping the call
+
+    def _on_timeout(self) -> None:
+        # Only the leader has armed a timer.
+        if self._call is not None and not self._call.has_ended:
+            for member in self._call.positions:
+                Attempt._on_timeout(member)
+
+    def _cancel(self) -> None:
+        call = self._call
+        if call is None or self._phase != "calling":
+            super()._cancel()
+        elif call.note_stop(self):
+            assert call.leader is not None
+            call.is_cancelled = not call.leader.is_in_thread
+            Attempt._cancel(call.leader)
+
+    @property
+    def _is_handler_stopped(self) -> bool:
+        return self._call is not None and self._call.is_stopped
+
+    def _raise_if_given_up(self, value: object) -> None:
+        # The function has no context, so a cancellation is the only request that it can have seen.
+        self._backend.has_seen_request = self._call is not None and self._call.is_cancelled
+        super()._raise_if_given_up(value)
+
+    def note_cancel_call(self) -> None:
+        """Do nothing: the function cannot look for a request, so it earns no warning for missing one."""
+
+    # Writing the outcome
+
+    def conclusion(
+        self, tx: Transaction, draw_jitter: Callable[[], float]
+    ) -> tuple[StoredTask, Outcome, datetime, float]:
+        """Return what `Attempt.conclusion` does, with the same time and jitter for all failures of a call."""
+        if self._call is not None and not isinstance(self.outcome, Completed):
+            self._time_and_jitter = self._call.time_and_jitter(tx.now, draw_jitter)
+        return super().conclusion(tx, draw_jitter)
+
+    def remarks_for_log(self, event: str) -> str | None:
+        """Return what `Attempt.remarks_for_log` does. The error of a call is logged for only one of its tasks."""
+        call, remarks = self._call, super().remarks_for_log(event)
+        if call is None or not self._has_error_of_call or len(call.positions) == 1:
+            return remarks
+        if event in call.logged:
+            return None
+        call.logged.add(event)
+        return f"{remarks}; this line stands for all {len(call.positions):,} tasks of its call"
+
+    def on_written(self) -> None:
+        """Do what `Attempt.on_written` does, and give up the share of the slot."""
+        super().on_written()
+        self._release()
+
+    def _release(self) -> None:
+        call, self._call = self._call, None
+        self._merging.release(self, call)
+        if call is None or call.unwritten:
+            return
+        if call.error is None and (unused := last_unused(call.taken)):
+            self._type.notices.warn(output_is_unused(str(unused.function)))
+        call.clear()
