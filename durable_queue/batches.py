@@ -114,13 +114,18 @@ def batched(
         parameter = list(signature.parameters)[position]
         decorated: Any = for_one_item(function, position)
         decorated.__signature__ = signature
-        # The options are not in the closure, because the cache would take a change there for an edit.
-        check_item = partial(_check_item, function, parameter)
-        setattr(
-            decorated,
-            BATCHED,
-            Batched(function, decorated, parameter, check_item, size, checked_wait, errors),
+        options = Batched(
+            function=function,
+            decorated=decorated,
+            parameter=parameter,
+            has_var_positional=any(one.kind is one.VAR_POSITIONAL for one in signature.parameters.values()),
+            check_item=partial(_check_item, function, parameter),
+            size=size,
+            wait=checked_wait,
+            split_on=errors,
         )
+        # The options are not in the closure, because the cache would take a change there for an edit.
+        setattr(decorated, BATCHED, options)
         return decorated
 
     return decorate

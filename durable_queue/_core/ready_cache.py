@@ -6,6 +6,7 @@ from bisect import bisect_left, insort
 from collections.abc import Collection
 from collections.abc import Set as AbstractSet
 from datetime import datetime
+from math import ceil
 
 from durable_queue._core.ready_walk import ReadyWalk
 from durable_queue._core.transaction import Transaction
@@ -59,7 +60,12 @@ class ReadyCache:
 
     def resize(self, slots: int) -> None:
         """Read enough for this many slots from the next read on."""
-        self._size = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
+        self._size = self._size_for_slots = min(MAX_AHEAD, max(MIN_AHEAD, ROUNDS_AHEAD * slots))
+
+    def expect_calls_of(self, size: int) -> None:
+        """Read whole calls of a batched function from the next read on, so that no task is read twice."""
+        if size <= MAX_AHEAD:
+            self._size = ceil(self._size_for_slots / size) * size
 
     def clear(self) -> None:
         """Drop everything."""
@@ -101,6 +107,17 @@ class ReadyCache:
         """Return the first task of a type among those that were read ahead, or None. This needs no read."""
         return next((task for task in self._order if task.type == task_type), None)
 
+    def known_of_type(self, now: datetime, limit: int, task_type: str) -> list[StoredTask] | None:
+        """Return what `get` does for one type, if that needs no read; otherwise None."""
+        if not self._is_valid_at(now):
+            return None
+        found = [task for task in self._order if task.type == task_type]
+        return found[:limit] if self._is_all or len(found) >= limit else None
+
+    def _is_valid_at(self, now: datetime) -> bool:
+        # After the clock has gone back, a task that was due may not be due any more.
+        return self._as_of is not None and self._as_of <= now and (self._until is None or now < self._until)
+
     async def _get_of_types(
         self, now: datetime, limit: int, skipped: AbstractSet[str], types: Collection[str]
     ) -> list[StoredTask]:
@@ -135,13 +152,7 @@ class ReadyCache:
         now = tx.now
         if types is not None:
             return await self._get_of_types(now, limit, skipped, types)
-        if (
-            self._as_of is not None
-            # After the clock has gone back, a task that was due may not be due any more.
-            and self._as_of <= now
-            and (self._until is None or now < self._until)
-            and (self._is_all or len(self._order) >= limit)
-        ):
+        if self._is_valid_at(now) and (self._is_all or len(self._order) >= limit):
             self._as_of = now
             return self._order[:limit]
         generation = self._generation

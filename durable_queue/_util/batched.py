@@ -17,6 +17,7 @@ class Batched(NamedTuple):
         function: the user's function, which takes a list.
         decorated: what `batched` has returned for it, which takes one item.
         parameter: the name of the list.
+        has_var_positional: whether the function has ``*args``, which the stored form of a call does not show.
         check_item: raises TypeError for a list that is given in the place of one item.
         size: the most items in one call.
         wait: how long the next call waits after a short one; None for the default.
@@ -26,6 +27,7 @@ class Batched(NamedTuple):
     function: Callable[..., Any]
     decorated: Callable[..., Any]
     parameter: str
+    has_var_positional: bool
     check_item: Callable[[object], None]
     size: int
     wait: timedelta | None

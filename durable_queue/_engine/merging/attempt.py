@@ -13,6 +13,7 @@ from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Owner
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.returns import last_unused
+from durable_queue._engine.limits.limiter import Start
 from durable_queue._engine.merging.pools import Merging
 from durable_queue._engine.merging.shared_call import SharedCall
 from durable_queue._engine.notices import Notice, output_is_unused
@@ -20,6 +21,7 @@ from durable_queue._engine.registry.arguments import Arguments, item_of, with_it
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import resting
 from durable_queue._util.batched import results_of
+from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue.errors import PayloadError
 from durable_queue.outcomes import Completed, Outcome, Requeued
 from durable_queue.tasks import StoredTask, effect_key
@@ -56,6 +58,11 @@ class BatchedAttempt(Attempt):
         self._merging = merging
         self._pool = merging.add(self, task_type)
 
+    def _expect_start(self) -> Start | None:
+        # The pool reserves the rates, once for each call.
+        can_be_late = self._type.gates or self.task.expires_at
+        return self._services.limiter.expect(self.task, with_rates=False) if can_be_late else None
+
     # What the pool and the call need
 
     @property
@@ -86,6 +93,9 @@ class BatchedAttempt(Attempt):
         except _NoResult as signal:
             return signal.outcome
 
+    def _count_subprocesses(self) -> None:
+        """Leave that to the leader, which does it once, just before the call."""
+
     def _has_own_thread(self, task_type: TaskType) -> bool:  # noqa: ARG002 - of the base class
         return False
 
@@ -109,7 +119,8 @@ class BatchedAttempt(Attempt):
         assert batched is not None
         assert self._arguments is not None
         call.begin()
-        items = [member._begin_call() for member in call.positions]
+        subprocesses = ended_subprocesses()
+        items = [member._begin_call(subprocesses) for member in call.positions]
         given, self._start = list(items), call.start
         self._backend.item_keys = [effect_key(member.task) for member in call.positions]
         try:
@@ -131,10 +142,11 @@ class BatchedAttempt(Attempt):
             call.taken, self._backend.taken = self._backend.taken, ()
             call.end()
 
-    def _begin_call(self) -> Any:
+    def _begin_call(self, subprocesses: object) -> Any:
         """Count as being called from now on, and return the item."""
         assert self._arguments is not None
         self._phase, self.is_in_thread, self._backend.has_begun = "calling", self._type.is_plain, True
+        self._subprocesses_before = subprocesses
         return item_of(self._arguments)
 
     def _result_from(self, call: SharedCall[BatchedAttempt]) -> Any:

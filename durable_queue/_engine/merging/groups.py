@@ -25,6 +25,7 @@ MANY_ALONE = 20
 _OF_TRACES = ("traceparent", "tracestate")
 
 _Texts = frozenset[tuple[str, str]]
+_NOTHING: _Texts = frozenset()
 
 
 class Group(NamedTuple):
@@ -68,17 +69,17 @@ class Groups:
 
     def of(self, task: StoredTask, task_type: TaskType, attempt: int) -> Group:
         """Return the group of a task in the attempt with this number."""
-        metadata: _Texts = frozenset()
+        metadata = _NOTHING
         if self._hooks.middleware and task.metadata_text:
             metadata = frozenset(pair for pair in task.metadata.items() if pair[0] not in _OF_TRACES)
         # The item may be what has killed the process.
-        is_suspect = is_last_run(task, attempt, self._interruption_of)
+        is_suspect = task.interruptions > 0 and is_last_run(task, attempt, self._interruption_of)
         return Group(
             task_type,
             _other_arguments(task, task_type),
             metadata,
             None if task_type.limit_by is None else task.limit_key,
-            tuple(keys_of(task, task_type, self._limiter.rates)),
+            tuple(keys_of(task, task_type, self._limiter.rates)) if self._limiter.rates else (),
             frozenset([task.id]) if is_suspect else self._halves.get(task.id),
         )
 
@@ -116,8 +117,8 @@ class Groups:
 
     def _warn_of_many(self, group: Group, others: Sequence[Group]) -> None:
         # Keys of limits and halves are meant to keep tasks apart.
-        alike = group._replace(arguments=frozenset(), metadata=frozenset())
-        others = [one for one in others if one._replace(arguments=frozenset(), metadata=frozenset()) == alike]
+        alike = group._replace(arguments=_NOTHING, metadata=_NOTHING)
+        others = [one for one in others if one._replace(arguments=_NOTHING, metadata=_NOTHING) == alike]
         if not others:
             return
         seen = self._groups_of_one.setdefault(group.task_type.name, set())
@@ -131,11 +132,8 @@ def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
     """Return the stored form of each argument beside the item: its JSON, its outputs and its facts."""
     assert task_type.batched is not None
     is_current = task.payload_version == task_type.version
-    has_var_positional = task_type.signature is not None and any(
-        one.kind is one.VAR_POSITIONAL for one in task_type.signature.parameters.values()
-    )
-    if is_current and task.call_form == (POSITIONAL,) and not has_var_positional:
-        return frozenset()
+    if is_current and task.call_form == (POSITIONAL,) and not task_type.batched.has_var_positional:
+        return _NOTHING
     try:
         data, facts = json_text.decode(task.payload_text), facts_from(task.payload_facts)
         places = data.pop(json_text.OUTPUTS, ())

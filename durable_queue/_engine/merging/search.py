@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Container, Sequence
 from collections.abc import Set as AbstractSet
 
-from durable_queue._core.claims import StoredReady
+from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.merging.groups import Group
 from durable_queue._engine.merging.pools import Pool
@@ -22,7 +22,7 @@ class PoolSearch:
 
     Args:
         pool: the pool that asks.
-        ready: has the ready tasks by type.
+        ready: the head of the ready order.
         with_key: returns a record with its key of `limit_by`.
         has_lanes: whether the storage finds the tasks of this function by that key.
 
@@ -33,7 +33,7 @@ class PoolSearch:
     has_closed_types = True
 
     def __init__(
-        self, pool: Pool, ready: StoredReady, *, with_key: Callable[[StoredTask], StoredTask], has_lanes: bool
+        self, pool: Pool, ready: ReadyCache, *, with_key: Callable[[StoredTask], StoredTask], has_lanes: bool
     ) -> None:
         self.wanted = pool.room
         self._pool, self._ready, self._with_key = pool, ready, with_key
@@ -48,9 +48,10 @@ class PoolSearch:
     def admits(self, task: StoredTask) -> bool:
         """Return whether a task belongs to the pool's group."""
         group = self._pool.merging.groups.of(self._with_key(task), self._group.task_type, task.attempts + 1)
-        if group != self._group:
-            self._passed[task.id] = group
-        return group == self._group
+        if group == self._group:
+            return True
+        self._passed[task.id] = group
+        return False
 
     def line_for(self, task: StoredTask) -> None:
         """Put no task into a line, because one that does not fit here may begin a call of its own."""
@@ -59,9 +60,11 @@ class PoolSearch:
         self, tx: Transaction, limit: int, skipped: AbstractSet[str], types: Collection[str] | None, /
     ) -> list[StoredTask]:
         """Return the next stored tasks of the function; if possible, only those with the pool's key."""
-        if self._lane is None:
-            return await self._ready.get(tx, limit, skipped, types)
-        return await tx.storage.get_ready_of_keys(tx.now, limit, self._type, [self._lane])
+        if self._lane is not None:
+            return await tx.storage.get_ready_of_keys(tx.now, limit, self._type, [self._lane])
+        self._ready.expect_calls_of(self._group.size)
+        known = self._ready.known_of_type(tx.now, limit, self._type)
+        return await self._ready.get(tx, limit, skipped, types) if known is None else known
 
     def no_longer_ready(self, tx: Transaction, running: Container[str]) -> list[str]:
         """Return the ids that the storage may still name as ready, although the transaction has taken their tasks."""
