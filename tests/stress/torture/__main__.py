@@ -194,10 +194,11 @@ def trees(stage: Stage) -> bool:
 
 
 def scripts(stage: Stage) -> bool:
-    """Kill scripts at each write: one with cached functions, one with a list, and one that pays and sends mails."""
+    """Kill scripts at each write: with cached functions, with a list, with batches, and with payments and mails."""
     python = sys.executable, "-m"
     has_passed = stage.command(*python, "tests.stress.torture.script_sweep")
     has_passed &= stage.command(*python, "tests.stress.torture.script_list_sweep")
+    has_passed &= stage.command(*python, "tests.stress.torture.script_batch_sweep")
     return stage.command(*python, "tests.stress.torture.script_payments_sweep") and has_passed
 
 

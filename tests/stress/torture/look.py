@@ -77,15 +77,15 @@ def _faults(database: sqlite3.Connection, stored: dict[str, StoredTask]) -> Iter
             yield f"{table} hold something of tasks that are gone"
     stages = dict(database.execute("SELECT id, stage FROM tasks"))
     for task in stored.values():
-        claimable = task.status.value in {"pending", "retryScheduled"}
+        claimable = task.status.value in {"pending", "retryScheduled"} and not task.held
         allowed = ({1} if task.next_attempt_at is None else {1, 2}) if claimable else {None}
         if stages[task.id] not in allowed:
             yield f"{told(task)} has the stage {json.dumps(stages[task.id])}"
 
 
 def name_of(task: StoredTask) -> str:
-    """Return the name in the arguments of a task."""
-    return str(task.payload["name"])
+    """Return the name in the arguments of a task, or else the name of the task."""
+    return str(task.payload.get("name", task.name))
 
 
 def told(task: StoredTask) -> str:

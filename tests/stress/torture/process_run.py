@@ -36,6 +36,7 @@ class ProcessRun:
 
     Attributes:
         clock: moved by the script alone, and never back behind what an earlier process run has seen.
+        folder: has the file of the queue.
         ids: the id of each task by the name of its job; of one that was folded, that of the task it stands for.
         handlers: what runs the jobs.
         outbox: makes and runs the calls with `in_order`.
@@ -46,6 +47,7 @@ class ProcessRun:
         self, storage: SqliteQueueStorage, journal: Journal, clock: FakeQueueClock, *, patient: bool
     ):
         self.clock = clock
+        self.folder = Path(storage.path).parent
         self.ids: dict[str, str] = {}
         self._storage = storage
         self._journal = journal

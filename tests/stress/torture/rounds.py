@@ -21,8 +21,10 @@ from pathlib import Path
 
 import attrs
 
+from durable_queue import TaskStatus
 from durable_queue._core.scheduling import GROUP as SCHEDULES
-from tests.stress.torture import changes_invariants, invariants, outbox
+from tests.stress.torture import batch_functions, batch_scenario, changes_invariants, invariants, outbox
+from tests.stress.torture.batch_law import BatchLedger
 from tests.stress.torture.changes_scenario import finish_changes, play_changes
 from tests.stress.torture.death import Death, Kill
 from tests.stress.torture.history import History
@@ -40,6 +42,7 @@ LONGEST = 60
 _SEED = "seed:"
 
 SCENARIOS = {
+    "batches": (batch_scenario.play_batches, batch_scenario.finish_batches),
     "order": (play_order, finish_order),
     "changes": (play_changes, finish_changes),
     "": (play, finish),
@@ -143,6 +146,7 @@ def _play(round_: Round, folder: Path) -> None:
     findings: list[str] = []
     deaths = left_requests = 0
     before: Look | None = None
+    batches = BatchLedger(batch_scenario.SLOTS, final={one for one in TaskStatus if one.is_terminal})
     for number in count(1):
         kill = next(kills, None)
         script = round_.scripts[before is not None]
@@ -159,6 +163,7 @@ def _play(round_: Round, folder: Path) -> None:
         findings += _judge(folder, before, now)
         is_finished = before is not None and not is_killed
         findings += outbox.check_outbox(read(folder / "journal", "order"), is_finished=is_finished)
+        findings += batches.check(batch_scenario.take_lines(folder), now.stored)
         if is_finished:
             findings += invariants.everything_has_ended(now.stored)
         if findings or is_finished:
@@ -184,7 +189,7 @@ def _judge(folder: Path, before: Look | None, now: Look) -> Iterator[str]:
     jobs = {
         id_: task
         for id_, task in now.stored.items()
-        if task.group not in (TREE, SCHEDULES) and task.type not in outbox.TYPES
+        if task.group not in (TREE, SCHEDULES) and task.type not in (*outbox.TYPES, *batch_functions.TYPES)
     }
     for checks, stored in (invariants.INVARIANTS, jobs), (changes_invariants.INVARIANTS, now.stored):
         for invariant in checks:

@@ -29,6 +29,8 @@ IN_RECOVERY = [
 # The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
 OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
 IN_ORDER = [f"{write}:after order" for write in (9, 14, 19, 29, 38)]
+# That run makes some 55 writes.
+IN_BATCHES = [f"{write}:{moment} batches" for write in (14, 26, 38) for moment in ("before", "after")]
 # These scenarios enqueue tasks that depend on a failed one.
 DRAWN = ["51:before seed:284252", "43:after 18:after seed:284244", "52:after 18:after 1:before seed:284233"]
 
@@ -61,6 +63,14 @@ def test_a_process_that_is_killed_at_a_write_loses_nothing(
     assert done.returncode == 0, done.stdout
     assert f"{len(rounds)} rounds, {deaths} processes killed, 0 rounds with a loss" in done.stdout
     assert ("; 0 requests left open" not in done.stdout) == (rounds is OF_CHANGES), done.stdout
+
+
+def test_a_kill_repeats_at_most_one_batched_call_a_slot(tmp_path: Path) -> None:
+    """S35.1, S35.2, S35.8, S35.11: each item keeps its key and gets its plain result; `batch_law.py` has the checks."""
+    done = play(tmp_path, IN_BATCHES)
+
+    assert done.returncode == 0, done.stdout
+    assert "6 rounds, 6 processes killed, 0 rounds with a loss" in done.stdout
 
 
 def test_a_drawn_scenario_loses_nothing(tmp_path: Path) -> None:

@@ -42,3 +42,8 @@ def test_a_script_that_is_killed_while_it_begins_anew_keeps_its_keys(tmp_path):
 def test_a_list_that_changes_between_kills_keeps_its_results_and_keys(tmp_path):
     """S30.21."""
     sweep("script_list_sweep", tmp_path, every=4)
+
+
+def test_a_batched_script_that_is_killed_at_a_write_gives_the_plain_results(tmp_path):
+    """S35.1, S35.8, S35.10, S30.17: no completed item is called again, and no uncached item gets a second key."""
+    sweep("script_batch_sweep", tmp_path, every=17)
