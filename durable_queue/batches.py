@@ -20,7 +20,7 @@ from durable_queue._util.checks import (
 )
 from durable_queue._util.signatures import BATCHED, BY_POSITION, batched_of, signature_of
 from durable_queue._util.times import Duration
-from durable_queue.calls import declaration_of
+from durable_queue.calls import Declaration, Output, declaration_of, source_of
 
 __all__ = ["batched"]
 
@@ -30,11 +30,12 @@ MAX_SIZE = 10_000
 P = ParamSpec("P")
 Item = TypeVar("Item")
 R = TypeVar("R")
+Error = TypeVar("Error", bound=BaseException)
 Item_contra = TypeVar("Item_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
 _Async: TypeAlias = Coroutine[Any, Any, R]
-_Results: TypeAlias = Sequence[R | BaseException]
+_Results: TypeAlias = Sequence[R | Error]
 _Function: TypeAlias = Callable[Concatenate[Item, P], R]
 
 
@@ -54,24 +55,26 @@ class _Decorator(Protocol):
     ) -> _Function[Item, P, _Async[None]]: ...
     @overload
     def __call__(
-        self, function: _Function[list[Item], P, _Async[_Results[R]]], /
+        self, function: _Function[list[Item], P, _Async[_Results[R, Error]]], /
     ) -> _Function[Item, P, _Async[R]]: ...
     @overload
     def __call__(self, function: _Function[list[Item], P, None], /) -> _Function[Item, P, None]: ...
     @overload
-    def __call__(self, function: _Function[list[Item], P, _Results[R]], /) -> _Function[Item, P, R]: ...
+    def __call__(
+        self, function: _Function[list[Item], P, _Results[R, Error]], /
+    ) -> _Function[Item, P, R]: ...
     @overload
     def __call__(
         self, function: _MethodOfList[Item, P, _Async[None]], /
     ) -> _Method[Item, P, _Async[None]]: ...
     @overload
     def __call__(
-        self, function: _MethodOfList[Item, P, _Async[_Results[R]]], /
+        self, function: _MethodOfList[Item, P, _Async[_Results[R, Error]]], /
     ) -> _Method[Item, P, _Async[R]]: ...
     @overload
     def __call__(self, function: _MethodOfList[Item, P, None], /) -> _Method[Item, P, None]: ...
     @overload
-    def __call__(self, function: _MethodOfList[Item, P, _Results[R]], /) -> _Method[Item, P, R]: ...
+    def __call__(self, function: _MethodOfList[Item, P, _Results[R, Error]], /) -> _Method[Item, P, R]: ...
 
 
 def batched(
@@ -90,7 +93,8 @@ def batched(
     Args:
         size: the most items in one call, up to 10,000.
         wait: how long the next call waits for items, after a call that was not full has taken all ready tasks. By
-            default it waits up to a second, and only while other tasks run. `run` never waits unless other tasks run.
+            default it waits up to a second, and only while other tasks run. Under `run` and
+            ``drain(retries=True)``, every wait ends when no other task runs.
         split_on: an exception class, or a tuple of them, which means that an item is bad and that nothing was done. The
             items are then tried in halves, until the bad one fails alone. That uses up no attempt of the others.
 
@@ -189,18 +193,41 @@ class _DirectCall:
 
 def _check_item(function: Callable[..., Any], parameter: str, item: object) -> None:
     """Raise TypeError for a list in the place of one item, unless the annotation says that an item may be a list."""
-    if type(item) is not list:
+    if not (type(item) is list or (type(item) is Output and _is_output_of_list(item))):
         return
-    from durable_queue.serialization._functions import annotation_of  # noqa: PLC0415 - it loads cattrs
-
-    annotation = annotation_of(function, parameter)
+    annotation = _annotation_of(function, parameter)
     # Without any annotation of the items, a list is far more often the mistake than an item.
     if annotation in (Any, list) or not any(map(_may_be_list, alternatives(element_type(annotation)))):
         name = getattr(function, "__name__", "function")
-        raise TypeError(
-            f"{name} is batched, so bind one item, or call it with one: [{name}.bind(item) for item in items]. "
-            f"If each item is a list, annotate the parameter as {parameter}: list[list[...]]"
+        way_out = (
+            f"or call it with one: [{name}.bind(item) for item in items]"
+            if type(item) is list
+            else f"and give a list's output to a task that returns [{name}.bind(item).output for item in items]"
         )
+        raise TypeError(
+            f"{name} is batched, so bind one item, {way_out}. If each item is a list, annotate the parameter as "
+            f"{parameter}: list[list[...]]"
+        )
+
+
+def _is_output_of_list(output: Output) -> bool:
+    maker = source_of(output)[0].function
+    if not isinstance(maker, Declaration):
+        return False
+    try:
+        returns = _annotation_of(maker.function, "return")
+        if options := batched_of(maker.function):
+            returns = options.annotation_for_one("return", returns)
+    except TypeError:
+        # The registration of that function says what is wrong.
+        return False
+    return (get_origin(returns) or returns) is list
+
+
+def _annotation_of(function: Callable[..., Any], name: str) -> Any:
+    from durable_queue.serialization._functions import annotation_of  # noqa: PLC0415 - it loads cattrs
+
+    return annotation_of(function, name)
 
 
 def _may_be_list(annotation: Any) -> bool:

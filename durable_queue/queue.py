@@ -959,7 +959,7 @@ class DurableQueue(QueueBase):
             within: also wait for the tasks and the runs of schedules that are due within this time.
             timeout: how long to wait at most. By default there is no limit.
             retries: whether to also wait for scheduled retries, except those of tasks that are held or whose gate is
-                closed. With endless retries, that may be for ever.
+                closed. With endless retries, that may be for ever. It also ends the `wait` of a `batched` function.
 
         Returns:
             How many tasks remain because they are scheduled, waiting, handed off or held.

@@ -32,6 +32,7 @@ from durable_queue.serialization._annotations import (
     value_type,
 )
 from durable_queue.serialization._codec import write_result
+from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.serialization._round_trip import wrong_class
 from durable_queue.serialization._untyped import annotation_for, first_non_json
 from durable_queue.serialization._values import Reading
@@ -206,13 +207,17 @@ class Template:
         suggest = partial(
             annotation_for, type_of={Output: lambda one: self._registry.of(source_of(one)[0]).returns}
         )
+        codec = self._reader.codec
+        assert isinstance(codec, FunctionCodec)
         if self._is_result:
-            notice = notices.result_becomes_json(found, suggest(value))
+            notice = notices.result_becomes_json(found, codec.as_annotated("return", suggest(value)))
         else:
             # The annotation of `*args` and `**kwargs` is that of one member.
             is_variadic = signature.parameters[name].kind not in (*BY_POSITION, *BY_NAME)
             members = list(value.values() if type(value) is dict else value) if is_variadic else [value]  # type: ignore[call-overload]
-            notice = notices.argument_becomes_json(name, found, union_of(map(suggest, members)))
+            notice = notices.argument_becomes_json(
+                name, found, codec.as_annotated(name, union_of(map(suggest, members)))
+            )
         self._reader.notices.warn(notice)
 
     def _error(self, reason: str, path: _Path, rest: str = "") -> PayloadError:

@@ -46,13 +46,15 @@ class Batched(NamedTuple):
             return element
         function = getattr(self.function, "__qualname__", "the function")
         if name == "return":
+            is_array = hasattr(get_origin(annotation) or annotation, "tolist")
             raise TypeError(
                 f"{function} is batched, so it returns one result for each item, or None; annotate it with "
                 f"-> list[...] in place of {annotation!r}"
+                + (", and return the array's tolist()" if is_array else "")
             )
         raise TypeError(
-            f"{function} is batched, so its first parameter takes a list of items; annotate it as "
-            f"{name}: list[...] in place of {annotation!r}"
+            f"{function} is batched, so its first parameter takes a list of items; put that list first, or annotate "
+            f"it as {name}: list[...] in place of {annotation!r}"
         )
 
 

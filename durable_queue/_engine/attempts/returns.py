@@ -148,5 +148,6 @@ def completed(task_type: TaskType, value: object, duration: timedelta | None) ->
         text, facts = task_type.write_result(task_type.codec, value)
         may_warn = is_anything(task_type.codec.returns) and JSON not in task_type.notices.given
         if may_warn and (found := first_non_json(value)):
-            task_type.notices.warn(result_becomes_json(found, annotation_for(value)))
+            annotation = task_type.codec.as_annotated("return", annotation_for(value))
+            task_type.notices.warn(result_becomes_json(found, annotation))
     return Completed(result_text=text, result_facts=facts_text(facts), duration=duration)

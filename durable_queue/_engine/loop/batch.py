@@ -40,3 +40,9 @@ class Batch:
         self.is_single = is_single
         self.failures = failures
         self.fault = fault
+
+    def give_up_searches(self) -> None:
+        """Let its pools make their calls without further items. The storage may fail at one of those each time."""
+        for pool in self.pools:
+            pool.stop_growing()
+            pool.end_search()

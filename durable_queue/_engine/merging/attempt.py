@@ -23,7 +23,7 @@ from durable_queue._engine.simulation import resting
 from durable_queue._util.batched import results_of
 from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue.errors import PayloadError
-from durable_queue.outcomes import Completed, Outcome, Requeued
+from durable_queue.outcomes import Completed, Failed, Outcome, Requeued
 from durable_queue.tasks import StoredTask, effect_key
 
 OUTLASTS_TIMEOUT = Notice(
@@ -48,7 +48,7 @@ class BatchedAttempt(Attempt):
 
     _arguments: Arguments | None = None
     _call: SharedCall[BatchedAttempt] | None = None
-    _has_error_of_call = False
+    _has_error_of_call = _has_bad_item = False
 
     def __init__(
         self, task: StoredTask, task_type: TaskType, services: Services, owner: Owner, merging: Merging
@@ -128,7 +128,8 @@ class BatchedAttempt(Attempt):
             returned = await super()._call_handler(task_type, function, with_items(self._arguments, given))
         except BaseException as error:  # noqa: BLE001 - each attempt raises it again
             call.error = error, error.__traceback__
-            if isinstance(error, batched.split_on) and len(items) > 1 and not call.is_stopped:
+            self._has_bad_item = isinstance(error, batched.split_on) and not call.is_stopped
+            if self._has_bad_item and len(items) > 1:
                 call.is_split = True
                 self._merging.groups.split([member.task.id for member in call.positions])
                 self._services.limiter.end_wait(task_type.name)
@@ -228,6 +229,9 @@ class BatchedAttempt(Attempt):
     def on_written(self) -> None:
         """Do what `Attempt.on_written` does, and give up the share of the slot."""
         super().on_written()
+        if self._has_bad_item and isinstance(self.outcome, Failed) and self.outcome.may_retry:
+            # Otherwise each retry would have another call split.
+            self._merging.groups.keep_alone(self.task.id)
         self._release()
 
     def _release(self) -> None:

@@ -89,6 +89,10 @@ class Groups:
         for half in ids[:middle], ids[middle:]:
             self._halves.update(dict.fromkeys(half, frozenset(half)))
 
+    def keep_alone(self, task_id: str) -> None:
+        """Have a task share its next call with no other task."""
+        self._halves[task_id] = frozenset([task_id])
+
     def note_claimed(self, task: StoredTask) -> None:
         """Forget the half of a task that has joined the pool of that half."""
         self._halves.pop(task.id, None)

@@ -184,12 +184,6 @@ class Merging:
         self.asking[pool] = None
         self._wake()
 
-    def give_up_searches(self) -> None:
-        """Let the pools that ask make their calls. The storage may refuse one of their claims each time."""
-        for pool in list(self.asking):
-            pool.stop_growing()
-            pool.end_search()
-
     def drop(self) -> None:
         """Make no further call, because the queue has dropped its attempts."""
         self.asking.clear()

@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 import pytest
 
-from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage
+from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, batched, task
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.architecture.sources import ROOT
 from tests.engine.common import MINUTE, SECOND, outcome, task_in
@@ -189,3 +189,25 @@ def test_the_global_providers_may_be_set_later():
     )
 
     assert (ran.stdout, ran.stderr) == ("['completed', 'completed'] 2 2 3600\n", "")
+
+
+@patient
+async def test_the_gauge_of_running_attempts_counts_the_calls_of_a_batched_function(queue, recording):
+    """S35.6."""
+    began, may_return = asyncio.Event(), asyncio.Event()
+
+    @task
+    @batched(3)
+    async def send(numbers: list[int]) -> None:
+        began.set()
+        await may_return.wait()
+
+    queue.register(send)
+    await queue.enqueue_all([send.bind(number) for number in range(4)])
+    await queue.start()
+    await began.wait()
+
+    gauges = await asyncio.to_thread(recording.gauges)
+
+    may_return.set()
+    assert (gauges["running"], gauges["ready"]) == (1, 1)

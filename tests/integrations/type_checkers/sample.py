@@ -2,7 +2,7 @@
 
 import math
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from datetime import timedelta
@@ -35,6 +35,7 @@ from durable_queue import (
     TaskGraph,
     TaskId,
     TaskStatus,
+    batched,
     run,
     task,
     testing,
@@ -348,3 +349,53 @@ def first_word(blocking: BlockingQueue) -> str:
         if number:
             return status.value
     return ""
+
+
+@task(retries=3)
+@batched(100, wait=1, split_on=(KeyError, OSError))
+def embed(texts: list[str], model: str = "small") -> list[list[float]]:
+    return [[float(len(text + model))] for text in texts]
+
+
+@task
+@batched(100)
+async def look_up(hosts: Sequence[str]) -> list[int | OSError]:
+    return [len(host) for host in hosts]
+
+
+@task
+@batched(100)
+def store_all(mails: list[Mail]) -> None: ...
+
+
+class Index:
+    @task
+    @batched(100)
+    def add(self, mails: list[Mail], *, boost: int = 1) -> list[bool]:
+        return [boost > 0 for _ in mails]
+
+    @task
+    @batched(100)
+    async def drop(self, mails: list[Mail]) -> None: ...
+
+
+async def batched_functions(queue: DurableQueue, index: Index) -> None:
+    assert_type(embed("text", model="large"), list[float])
+    assert_type(run([embed.bind("text")], "state.db"), list[list[float]])
+    assert_type(await look_up("host"), int)
+    assert_type(await queue.result(await queue.enqueue(look_up.bind("host"))), int)
+    assert_type(store_all.bind(Mail("ann")), Call[None])
+    assert_type(index.add(Mail("ann"), boost=2), bool)
+    assert_type(index.add.bind(Mail("ann"), boost=2), Call[bool])
+    assert_type(index.drop.bind(Mail("ann")), Call[None])
+    assert_type(TaskContext.idempotency_keys(), list[str])
+    await index.drop(Mail("ann"))
+    embed.bind(["text"])  # error
+    embed(["text"])  # error
+    embed.bind("text", model=2)  # error
+    embed.bind(look_up.bind("host").output)  # error
+    look_up.bind(1)  # error
+    index.add.bind([Mail("ann")])  # error
+    index.add.bind(Mail("ann"), boost="2")  # error
+    index.drop.bind("ann")  # error
+    batched(100)(Mail)  # error

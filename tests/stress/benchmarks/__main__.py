@@ -30,6 +30,7 @@ MODULES = (
     "tree_calls",
     "key_limits",
     "in_order",
+    "batches",
     "simulation",
     "edges",
     "scale",
@@ -82,7 +83,7 @@ def _options(arguments: Sequence[str] | None) -> argparse.Namespace:
     if options.write and (set(options.names) - set(page.SEPARATE) or options.quick or options.ratios):
         parser.error(
             "the page shows one whole run, so --write (WRITE=1) cannot be combined with"
-            f" --quick (QUICK=1), --ratios, or names (ONLY=) other than {' and '.join(page.SEPARATE)}"
+            f" --quick (QUICK=1), --ratios, or names (ONLY=) other than {', '.join(page.SEPARATE)}"
         )
     return options
 

@@ -144,7 +144,8 @@ def model_walks(stage: Stage) -> bool:
     """Compare whole queues with the model in long random walks, and check other walks by the law of `in_order`."""
     python, options = (sys.executable, "-m"), ("--no-shrink", "--seed", str(stage.seed))
     has_passed = stage.command(*python, "tests.generated.model", *options)
-    return stage.command(*python, "tests.generated.model.order", *options) and has_passed
+    has_passed = stage.command(*python, "tests.generated.model.order", *options) and has_passed
+    return stage.command(*python, "tests.generated.batches", "--seed", str(stage.seed)) and has_passed
 
 
 def plain_calls(stage: Stage) -> bool:

@@ -1,0 +1,1 @@
+"""Batched functions: which tasks share a call, and what that means for each of them."""

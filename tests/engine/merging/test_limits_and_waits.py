@@ -1,0 +1,134 @@
+"""Limits count calls, and a call that is not full makes the next one wait."""
+
+import pytest
+
+from durable_queue import RateLimit, ReasonKind
+from tests.engine.common import atomic_only, memory_only
+from tests.helpers.settling import settle
+from tests.helpers.waiting import eventually
+
+
+@atomic_only
+async def test_slots_count_calls(new_shop):
+    """S35.6."""
+    shop = new_shop(5, queue={"max_concurrent_tasks": 2})
+    ids = await shop.add(range(12))
+    await shop.stall(2)
+
+    [reason] = (await shop.queue.explain(ids[-1])).reasons
+    assert (reason.kind, reason.count) == (ReasonKind.SLOTS, 2)
+    assert (await shop.queue.health()).slots_used == 2
+    assert [*map(len, shop.calls)] == [5, 5]
+
+    shop.may_return.set()
+    assert [*map(len, await shop.run())] == [5, 5, 2]
+    assert (await shop.queue.health()).slots_used == 0
+
+
+@memory_only
+async def test_max_concurrent_counts_calls_and_leaves_the_other_slots_free(new_shop):
+    """S35.6."""
+    shop = new_shop(5, max_concurrent=2, queue={"max_concurrent_tasks": 3})
+    ids = await shop.add(range(12))
+    await shop.stall(2)
+    await shop.queue.wait(await shop.queue.enqueue(shop.other.bind(0)))
+
+    [reason] = (await shop.queue.explain(ids[-1])).reasons
+    assert (reason.kind, reason.count) == (ReasonKind.LIMIT, 2)
+    assert shop.calls == [[*range(5)], [*range(5, 10)], "other"]
+
+
+@atomic_only
+async def test_a_rate_counts_calls(new_shop, clock):
+    """S35.6."""
+    shop = new_shop(5, rate_limit=RateLimit(2, per=60), queue={"max_concurrent_tasks": 4})
+    await shop.add(range(22))
+
+    for calls in [5, 5], [5, 5, 5, 5], [5, 5, 5, 5, 2]:
+        assert [*map(len, await shop.run())] == calls
+        clock.advance(60)
+
+
+@memory_only
+async def test_a_timeout_fails_all_tasks_of_its_call(new_shop, clock, caplog):
+    """S35.6."""
+    shop = new_shop(3, timeout=10)
+    ids = await shop.add(range(3))
+    await shop.stall()
+
+    clock.advance(10)
+
+    assert {(await shop.queue.wait(one)).last_failure.error_type for one in ids} == {"TaskTimeoutError"}
+    assert (shop.cancelled, len(caplog.messages)) == (1, 1)
+
+
+@atomic_only
+async def test_the_first_call_goes_at_once_and_the_next_waits(new_shop, clock):
+    """S35.9."""
+    shop = new_shop(3, wait=5)
+    await shop.add([1])
+    assert await shop.run() == [[1]]
+    ids = await shop.add([2]) + await shop.add([3, 4, 5, 6, 7, 8])
+    clock.advance(4)
+
+    assert await shop.run() == [[1]]
+    [reason] = (await shop.queue.explain(ids[0])).reasons
+    assert (reason.kind, (reason.until - clock.now()).total_seconds()) == (ReasonKind.RATE, 1)
+
+    clock.advance(1)
+    assert await shop.run() == [[1], [2, 3, 4], [5, 6, 7], [8]]
+
+
+@atomic_only
+async def test_a_drain_with_retries_ends_the_wait_only_while_it_lasts(new_shop, clock):
+    """S35.9."""
+    shop = new_shop(3, wait=5)
+    for number in 1, 2:
+        await shop.add([number])
+        await shop.run()
+
+    assert (await shop.queue.drain(retries=True, timeout=60)).scheduled == 0
+
+    assert shop.calls == [[1], [2]]
+    clock.advance(5)
+    for number in 3, 4:
+        await shop.add([number])
+        await shop.run()
+    assert shop.calls == [[1], [2], [3]]
+
+
+@atomic_only
+@pytest.mark.parametrize("options", [{}, {"max_concurrent": 1, "limit_by": lambda currency: currency}])
+async def test_the_wait_begins_only_when_no_task_is_left(new_shop, options):
+    """S35.9."""
+    shop = new_shop(3, wait=5, **options)
+    await shop.add([1, 2, 3], "EUR")
+    await shop.run()
+    await shop.queue.enqueue_all([shop.price.bind(4, "EUR"), shop.price.bind(5, "USD")])
+    await shop.run()
+    await shop.add([6], "EUR")
+
+    assert await shop.run() == [[1, 2, 3], [4], [5]]
+
+
+@atomic_only
+@pytest.mark.parametrize("ending", ["a second passes", "the other task ends"])
+async def test_by_default_a_call_waits_only_while_other_tasks_run(new_shop, clock, ending):
+    """S35.9."""
+    shop = new_shop(9, wait=None, queue={"max_concurrent_tasks": 2})
+    for number in 1, 2:
+        await shop.add([number])
+        await shop.run()
+    shop.other_may_return.clear()
+    await shop.queue.enqueue(shop.other.bind(0))
+    await eventually(lambda: "other" in shop.calls)
+    clock.advance(1)
+    await shop.queue.wait(*await shop.add([3]))
+    ids = await shop.add([4]) + await shop.add([5])
+    await settle()
+    assert shop.calls == [[1], [2], "other", [3]]
+
+    clock.advance(1) if ending == "a second passes" else shop.other_may_return.set()
+
+    await shop.queue.wait_all(ids)
+    assert shop.calls[4:] == [[4, 5]]
