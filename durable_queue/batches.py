@@ -30,12 +30,12 @@ MAX_SIZE = 10_000
 P = ParamSpec("P")
 Item = TypeVar("Item")
 R = TypeVar("R")
-Error = TypeVar("Error", bound=BaseException)
 Item_contra = TypeVar("Item_contra", contravariant=True)
 R_co = TypeVar("R_co", covariant=True)
 
 _Async: TypeAlias = Coroutine[Any, Any, R]
-_Results: TypeAlias = Sequence[R | Error]
+# Pyright takes a class out of the results only if that very class stands here.
+_Results: TypeAlias = Sequence[R | Exception | BaseException]
 _Function: TypeAlias = Callable[Concatenate[Item, P], R]
 
 
@@ -55,26 +55,24 @@ class _Decorator(Protocol):
     ) -> _Function[Item, P, _Async[None]]: ...
     @overload
     def __call__(
-        self, function: _Function[list[Item], P, _Async[_Results[R, Error]]], /
+        self, function: _Function[list[Item], P, _Async[_Results[R]]], /
     ) -> _Function[Item, P, _Async[R]]: ...
     @overload
     def __call__(self, function: _Function[list[Item], P, None], /) -> _Function[Item, P, None]: ...
     @overload
-    def __call__(
-        self, function: _Function[list[Item], P, _Results[R, Error]], /
-    ) -> _Function[Item, P, R]: ...
+    def __call__(self, function: _Function[list[Item], P, _Results[R]], /) -> _Function[Item, P, R]: ...
     @overload
     def __call__(
         self, function: _MethodOfList[Item, P, _Async[None]], /
     ) -> _Method[Item, P, _Async[None]]: ...
     @overload
     def __call__(
-        self, function: _MethodOfList[Item, P, _Async[_Results[R, Error]]], /
+        self, function: _MethodOfList[Item, P, _Async[_Results[R]]], /
     ) -> _Method[Item, P, _Async[R]]: ...
     @overload
     def __call__(self, function: _MethodOfList[Item, P, None], /) -> _Method[Item, P, None]: ...
     @overload
-    def __call__(self, function: _MethodOfList[Item, P, _Results[R, Error]], /) -> _Method[Item, P, R]: ...
+    def __call__(self, function: _MethodOfList[Item, P, _Results[R]], /) -> _Method[Item, P, R]: ...
 
 
 def batched(

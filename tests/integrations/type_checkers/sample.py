@@ -359,7 +359,7 @@ def embed(texts: list[str], model: str = "small") -> list[list[float]]:
 
 @task
 @batched(100)
-async def look_up(hosts: Sequence[str]) -> list[int | OSError]:
+async def look_up(hosts: Sequence[str]) -> list[int | Exception]:
     return [len(host) for host in hosts]
 
 
