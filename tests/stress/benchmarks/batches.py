@@ -6,6 +6,7 @@ import logging
 import time
 from contextlib import AsyncExitStack, closing
 from functools import partial
+from operator import itemgetter
 
 from huey import SqliteHuey
 
@@ -23,7 +24,10 @@ def tables(quick):
     many, rounds = (FEW + 1_000, 2) if quick else (50_000, 12)
     yield Table(
         title="Batched functions, FULL",
-        rows=[_item_row(count, times), *(_backlog_row(many, rounds, is_mixed=one) for one in (False, True))],
+        rows=[
+            *_item_rows(count, times),
+            *(_backlog_row(many, rounds, is_mixed=one) for one in (False, True)),
+        ],
         notes=(
             f"Processor time of all threads. An item: medians of {times} runs of {count:,}.",
             f"A claim: medians of {rounds} rounds, in which the two queues take turns.",
@@ -39,19 +43,22 @@ def _processor_time(run):
     return time.process_time() - began
 
 
-def _item_row(count, times):
+def _item_rows(count, times):
     took = alternate(times, ours=partial(_run_items, count), huey=partial(_run_huey, count))
-    return at_most(
-        0.5,
-        measure=f"an item of a plain function, batches of {SIZE} in 1 slot",
-        ours=duration(median(took["ours"]) / count),
-        against=f"a task of huey: {duration(median(took['huey']) / count)}",
-        ratio=median([ours / huey for ours, huey in zip(took["ours"], took["huey"], strict=True)]),
-        section="batches",
-    )
+    for what, pick in ("enqueue and run", sum), ("run", itemgetter(1)):
+        ours, huey = ([*map(pick, took[name])] for name in ("ours", "huey"))
+        yield at_most(
+            0.5,
+            measure=f"{what} an item of a plain function, batches of {SIZE} in 1 slot",
+            ours=duration(median(ours) / count),
+            against=f"a task of huey: {duration(median(huey) / count)}",
+            ratio=median([one / other for one, other in zip(ours, huey, strict=True)]),
+            section="batches",
+        )
 
 
 def _run_items(count):
+    """Return the processor time of the enqueue, and that of the run."""
     sizes = []
 
     @task
@@ -60,11 +67,13 @@ def _run_items(count):
         sizes.append(len(texts))
 
     with fresh_folder() as folder, closing(BlockingQueue(folder / "queue.db", tasks=[send])) as queue:
-        queue.enqueue_all([send.bind(TEXT) for _ in range(count)])
-        took = _processor_time(lambda: (queue.start(), queue.drain()))
+        # The first call opens the file.
+        queue.counts()
+        enqueue = _processor_time(lambda: queue.enqueue_all([send.bind(TEXT) for _ in range(count)]))
+        run = _processor_time(lambda: (queue.start(), queue.drain()))
         assert queue.counts()[TaskStatus.COMPLETED] == count
     assert set(sizes) == {SIZE}
-    return took
+    return enqueue, run
 
 
 def _run_huey(count):
@@ -80,9 +89,7 @@ def _run_huey(count):
                 huey.execute(one)
 
         with closing(huey.storage):
-            for _ in range(count):
-                send(TEXT)
-            return _processor_time(consume)
+            return _processor_time(lambda: send.map([TEXT] * count)), _processor_time(consume)
 
 
 def _backlog_row(many, rounds, *, is_mixed):
