@@ -48,7 +48,7 @@ class BatchedAttempt(Attempt):
 
     _arguments: Arguments | None = None
     _call: SharedCall[BatchedAttempt] | None = None
-    _has_error_of_call = _has_bad_item = False
+    _has_bad_item = False
 
     def __init__(
         self, task: StoredTask, task_type: TaskType, services: Services, owner: Owner, merging: Merging
@@ -127,7 +127,7 @@ class BatchedAttempt(Attempt):
             function = self._stand_in or batched.function
             returned = await super()._call_handler(task_type, function, with_items(self._arguments, given))
         except BaseException as error:  # noqa: BLE001 - each attempt raises it again
-            call.error = error, error.__traceback__
+            call.take_error(error)
             self._has_bad_item = isinstance(error, batched.split_on) and not call.is_stopped
             if self._has_bad_item and len(items) > 1:
                 call.is_split = True
@@ -137,7 +137,8 @@ class BatchedAttempt(Attempt):
             try:
                 call.take_results(results_of(returned, items, given))
             except PayloadError as flaw:
-                call.error, call.is_flawed = (flaw, None), True
+                call.is_flawed = True
+                call.take_error(flaw)
         finally:
             # The calls that the function has bound may be in the result of any item.
             call.taken, self._backend.taken = self._backend.taken, ()
@@ -151,20 +152,20 @@ class BatchedAttempt(Attempt):
         return item_of(self._arguments)
 
     def _result_from(self, call: SharedCall[BatchedAttempt]) -> Any:
-        if call.error is None:
+        # No variable holds the exception. Its traceback has this frame, and the cycle would keep the items in memory.
+        if not call.has_failed(self):
             return call.result_of(self)
-        error, traceback = call.error
-        self._has_error_of_call = True
         if call.is_flawed:
             # The error is the queue's own, and another attempt would end in the same way.
             self._phase = "returned"
-        if self is not call.leader and isinstance(error, KeyboardInterrupt | SystemExit):
-            if isinstance(error, SystemExit):
-                self._backend.raise_if_exit_fails(error)
+        if self is not call.leader and issubclass(
+            call.error_type or Exception, KeyboardInterrupt | SystemExit
+        ):
+            if isinstance(call.result_of(self), SystemExit):
+                self._backend.raise_if_exit_fails(call.result_of(self))
             # The leader ends the program. Any item may be the cause, so all tasks are left as after a crash.
             raise _NoResult(None)
-        # Otherwise the traceback would grow with each attempt that raises the error.
-        raise error.with_traceback(traceback)
+        raise call.result_of(self)
 
     def _end(self, error: BaseException | None) -> None:
         try:
@@ -219,7 +220,7 @@ class BatchedAttempt(Attempt):
     def remarks_for_log(self, event: str) -> str | None:
         """Return what `Attempt.remarks_for_log` does. The error of a call is logged for only one of its tasks."""
         call, remarks = self._call, super().remarks_for_log(event)
-        if call is None or not self._has_error_of_call or len(call.positions) == 1:
+        if call is None or call.error_type is None or self not in call.positions or len(call.positions) == 1:
             return remarks
         if event in call.logged:
             return None
@@ -239,6 +240,6 @@ class BatchedAttempt(Attempt):
         self._merging.release(self, call)
         if call is None or call.unwritten:
             return
-        if call.error is None and (unused := last_unused(call.taken)):
+        if call.error_type is None and (unused := last_unused(call.taken)):
             self._type.notices.warn(output_is_unused(str(unused.function)))
         call.clear()

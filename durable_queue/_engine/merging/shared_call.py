@@ -51,14 +51,14 @@ class SharedCall(Generic[M]):
         has_ended: whether the function has ended, or will not be called.
         is_cancelled: whether its coroutine was cancelled.
         is_split: whether its tasks are to be tried again in halves.
-        error: what all its tasks fail with, and its traceback as the leader has caught it.
+        error_type: the class of the error that all its items share; None without one.
         is_flawed: whether that error says that the results cannot be matched with the items.
         taken: the calls that the function has bound.
         logged: the kinds of events for which the log has a line about the error.
     """
 
     has_ended = is_cancelled = is_split = is_flawed = False
-    error: tuple[BaseException, TracebackType | None] | None = None
+    error_type: type[BaseException] | None = None
     taken: Sequence[Call[Any]] = ()
     _results: Sequence[tuple[Any, TracebackType | None]] = ()
     _time_and_jitter: tuple[datetime, float] | None = None
@@ -98,17 +98,24 @@ class SharedCall(Generic[M]):
             (one, one.__traceback__ if isinstance(one, BaseException) else None) for one in results
         ]
 
+    def take_error(self, error: BaseException) -> None:
+        """Keep an error that all items share."""
+        self.error_type = type(error)
+        self.take_results([error] * len(self.positions))
+
+    def has_failed(self, member: M) -> bool:
+        """Whether a member's item has an exception in the place of a result."""
+        return isinstance(self._results[self.positions[member]][0], BaseException)
+
     def result_of(self, member: M) -> Any:
-        """Return the result of a member's item, or raise its exception."""
+        """Return the result or the exception of a member's item."""
         result, traceback = self._results[self.positions[member]]
-        if isinstance(result, BaseException):
-            # Several items may have the same exception, whose traceback would grow with each of them.
-            raise result.with_traceback(traceback)
-        return result
+        # Several members may raise the same exception, and each would add to its traceback.
+        return result.with_traceback(traceback) if isinstance(result, BaseException) else result
 
     def clear(self) -> None:
         """Drop the errors. Their tracebacks lead back to this call, and the cycle would keep all items in memory."""
-        self.error, self._results = None, ()
+        self._results = ()
 
     @property
     def is_stopped(self) -> bool:

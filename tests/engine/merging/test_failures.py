@@ -1,11 +1,15 @@
 """What an error of an item or of a whole call means for each task."""
 
+import gc
 import itertools
+import weakref
+from dataclasses import dataclass
 
 import pytest
 
 from durable_queue import ManualGate, RateLimit, TaskFailedError, batched, task
 from tests.engine.common import atomic_only, memory_only, statuses
+from tests.helpers.settling import settle
 
 
 class BadRequestError(Exception):
@@ -181,3 +185,34 @@ async def test_a_damaged_item_fails_alone(new_shop, make_queue):
 
     assert await shop.run() == [[1, 3, 4]]
     assert await statuses(shop.queue, ids) == ["completed", "failed", "completed", "completed"]
+
+
+@dataclass
+class Row:
+    number: int
+
+
+@memory_only
+@pytest.mark.parametrize("ending", ["returns", "raises", "returns errors", "is split"])
+async def test_items_are_freed_without_the_garbage_collector(make_queue, ending):
+    """S35.1: the items of a call may be large."""
+    references = []
+
+    @task(cache_by=lambda rows: rows.number)
+    @batched(3, split_on=BadRequestError)
+    async def store(rows: list[Row]) -> list[int | OSError]:
+        references.extend(map(weakref.ref, rows))
+        if ending in ("raises", "is split"):
+            raise OSError if ending == "raises" else BadRequestError
+        return [0 if ending == "returns" else OSError() for _ in rows]
+
+    gc.disable()
+    try:
+        async with make_queue(tasks=[store]) as queue:
+            await queue.enqueue_all([store.bind(Row(number)) for number in range(3)])
+            await queue.drain()
+            await settle()
+            assert references
+            assert [one() for one in references] == [None] * len(references)
+    finally:
+        gc.enable()
