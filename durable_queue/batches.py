@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial, wraps
 from inspect import Signature
-from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, get_origin, overload
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeAlias, TypeVar, get_origin, overload
 
 from durable_queue._util.batched import Batched, alternatives, element_type, results_of
 from durable_queue._util.checks import (
@@ -18,6 +18,7 @@ from durable_queue._util.checks import (
     is_coroutine_function,
     is_generator_function,
 )
+from durable_queue._util.running import is_in_direct_call
 from durable_queue._util.signatures import BATCHED, BY_POSITION, batched_of, signature_of
 from durable_queue._util.times import Duration
 from durable_queue.calls import Declaration, Output, declaration_of, source_of
@@ -155,12 +156,12 @@ def for_one_item(function: Callable[..., Any], position: int) -> Callable[..., A
     """
 
     async def awaiting(*args: Any, **kwargs: Any) -> Any:
-        call = _DirectCall(function, args, position)
-        return call.result(await function(*call.args, **kwargs))
+        with _DirectCall(function, args, position) as call:
+            return call.result(await function(*call.args, **kwargs))
 
     def calling(*args: Any, **kwargs: Any) -> Any:
-        call = _DirectCall(function, args, position)
-        return call.result(function(*call.args, **kwargs))
+        with _DirectCall(function, args, position) as call:
+            return call.result(function(*call.args, **kwargs))
 
     return wraps(function)(awaiting if is_coroutine_function(function) else calling)
 
@@ -180,6 +181,13 @@ class _DirectCall:
             _check_item(function, list(signature_of(function).parameters)[position], self._item)
         self._given = [self._item]
         self.args = (*args[:position], self._given, *args[position + 1 :])
+
+    def __enter__(self) -> Self:
+        self._token = is_in_direct_call.set(True)
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        is_in_direct_call.reset(self._token)
 
     def result(self, returned: object) -> Any:
         """Return the result of the item, or raise its exception."""

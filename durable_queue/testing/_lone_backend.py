@@ -54,6 +54,8 @@ class LoneBackend(LocalBackend):
         reports: of progress, in order.
     """
 
+    is_of_test = True
+
     def __init__(
         self,
         task: StoredTask,

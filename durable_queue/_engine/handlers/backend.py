@@ -96,10 +96,13 @@ class Backend(ABC):
         context: its `TaskContext`, while somebody has that.
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
         item_keys: while it makes the call of a batched function, the idempotency key of each item; otherwise None.
+        hides_request: whether other tasks share that call and want it to go on, so that its middleware sees no request.
+        is_of_test: whether `make_context` has made it.
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
     has_read_metadata = is_in_middleware = has_read_request = has_asked = has_begun = False
+    hides_request = is_of_test = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     programs: Sequence[StartedProgram] = ()
@@ -123,7 +126,7 @@ class Backend(ABC):
         Args:
             only_caller: whether to leave the steps alone if the caller is not known to be in one.
         """
-        if not self.is_cancel_requested:
+        if not self.is_cancel_requested or self.hides_request:
             return False
         self.has_seen_request = True
         for witness in self.steps_of_caller(only_known=only_caller):

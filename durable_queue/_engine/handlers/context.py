@@ -20,6 +20,7 @@ from durable_queue._engine.registry.arguments import Arguments, call_with
 from durable_queue._options.enqueue import EnqueueOptions, known_options
 from durable_queue._util.checks import check_delay, check_name, check_optional_delay
 from durable_queue._util.exports import set_module
+from durable_queue._util.running import is_in_direct_call
 from durable_queue.calls import Call, snapshot
 from durable_queue.clock import Duration
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskNotFoundError
@@ -95,16 +96,22 @@ class TaskContext:
 
     @staticmethod
     def idempotency_keys() -> list[str]:
-        """Return the `idempotency_key` of each item, in a `batched` function. In any other task the list has one key.
+        """Return the `idempotency_key` of each item, in a `batched` function.
 
         A retry may put an item into another call. So send each key with its item, and not one key for the request.
+        In a test, `make_context` gives a direct call a key.
 
         Raises:
-            QueueStateError: no task is running here.
+            QueueStateError: no batched function runs here, or it was called directly and so its item has no key.
         """
         backend = current_backend.get()
-        if backend is None or backend.item_keys is None:
+        if backend is None or backend.is_of_test:
             return [TaskContext.current().idempotency_key]
+        if backend.item_keys is None or is_in_direct_call.get():
+            raise QueueStateError(
+                "only the tasks of a batched function have these keys, and a direct call is no task; bind the item, "
+                "and spawn that call or return its output. Other tasks have TaskContext.current().idempotency_key"
+            )
         return list(backend.item_keys)
 
     @property

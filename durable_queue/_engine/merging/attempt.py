@@ -123,6 +123,7 @@ class BatchedAttempt(Attempt):
         items = [member._begin_call(subprocesses) for member in call.positions]
         given, self._start = list(items), call.start
         self._backend.item_keys = [effect_key(member.task) for member in call.positions]
+        self._backend.hides_request = len(items) > 1
         try:
             function = self._stand_in or batched.function
             returned = await super()._call_handler(task_type, function, with_items(self._arguments, given))
@@ -192,6 +193,7 @@ class BatchedAttempt(Attempt):
             super()._cancel()
         elif call.note_stop(self):
             assert call.leader is not None
+            call.leader._backend.hides_request = False
             call.is_cancelled = not call.leader.is_in_thread
             Attempt._cancel(call.leader)
 

@@ -114,10 +114,9 @@ class Groups:
             # Otherwise each claim would read them all again. The search has not looked far behind the later ones.
             earlier = islice(passed.items(), len(passed) // 2)
             self._loners[name] = {task_id for task_id, other in earlier if counts[other] == 1}
-        if is_alone:
-            self._warn_of_many(group, [other for other, count in counts.items() if count == 1])
-        else:
+        if not is_alone:
             self._groups_of_one.pop(name, None)
+        self._warn_of_many(group, [other for other, count in counts.items() if count == 1])
 
     def _warn_of_many(self, group: Group, others: Sequence[Group]) -> None:
         # Keys of limits and halves are meant to keep tasks apart.
@@ -126,7 +125,7 @@ class Groups:
         if not others:
             return
         seen = self._groups_of_one.setdefault(group.task_type.name, set())
-        seen.update(map(hash, [group, *others]))
+        seen.update(map(hash, others))
         if len(seen) >= MANY_ALONE:
             seen.clear()
             group.task_type.notices.warn(_calls_have_one_item(group, others[0]))

@@ -151,9 +151,7 @@ class Merging:
     def add(self, member: Member, task_type: TaskType) -> Pool:
         """Put a new attempt into the pool of its group, and return that pool."""
         task = member.task
-        pool = self.expected.pop(task.id, None)
-        # The function may have been registered again during the write.
-        if pool is None or pool.group.task_type is not task_type:
+        if (pool := self.expected.pop(task.id, None)) is None:
             group = self.groups.of(task, task_type, task.attempts)
             if (pool := self.pools.get(group)) is None:
                 pool = self.pools[group] = Pool(self, group, task)

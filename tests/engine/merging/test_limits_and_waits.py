@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue import RateLimit, ReasonKind
+from durable_queue import RateLimit, ReasonKind, batched, task
 from tests.engine.common import atomic_only, memory_only
 from tests.helpers.settling import settle
 from tests.helpers.waiting import eventually
@@ -132,3 +132,40 @@ async def test_by_default_a_call_waits_only_while_other_tasks_run(new_shop, cloc
 
     await shop.queue.wait_all(ids)
     assert shop.calls[4:] == [[4, 5]]
+
+
+@atomic_only
+async def test_a_backlog_in_order_does_not_wait_between_its_items(new_shop):
+    """S35.9."""
+    shop = new_shop(9, wait=60)
+    await shop.add([1, 2, 3], group="a", in_order=True)
+    await shop.run()
+    await shop.add([4], group="a", in_order=True)
+
+    assert await shop.run() == [[1], [2], [3]]
+
+
+@memory_only
+@pytest.mark.parametrize("is_batched", [True, False])
+@pytest.mark.parametrize("write", [1, 2])
+async def test_a_function_that_is_replaced_while_a_call_fills_keeps_to_its_slot(
+    new_shop, flaky, write, is_batched
+):
+    """S35.6."""
+    shop = new_shop(3, queue={"storage": flaky})
+    await shop.add(range(12))
+    shop.may_return.clear()
+    claim = flaky.gate("apply", nth=write)
+    await shop.queue.start()
+    await claim.reached()
+
+    async def price(numbers):
+        shop.calls.append(numbers)
+        await shop.may_return.wait()
+
+    shop.queue.register(task(batched(3)(price) if is_batched else price), replace=True)
+    claim.release()
+    await eventually(lambda: shop.calls)
+    await settle()
+
+    assert len(shop.calls) == (await shop.queue.health()).slots_used == 1

@@ -117,6 +117,18 @@ def test_a_script_collects_items_behind_their_inputs_and_never_waits_idly(calls)
     assert [*map(len, calls())] == [1, 19]
 
 
+def test_a_script_waits_for_the_items_of_inputs_that_a_rate_holds_back(calls):
+    """S35.9."""
+    slow = task(fetch, rate_limit=RateLimit(1, per=1))
+    function = task(batched(100, wait=3600)(embed))
+    with simulate() as clock:
+        began = clock.now()
+        bound = [function.bind(slow.bind(number).output) for number in range(10)]
+        run(bound, MemoryQueueStorage(), tasks=[function, slow])
+        assert (clock.now() - began).total_seconds() == 9
+    assert [*map(len, calls())] == [1, 9]
+
+
 def test_a_stand_in_gets_the_list():
     """S35.11."""
     function, stand_in = task(batched(9)(embed)), Mock(side_effect=lambda texts: [*range(len(texts))])

@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from durable_queue import QueueStateError, RateLimit, TaskContext, batched, task
+from durable_queue import QueueStateError, RateLimit, TaskContext, TaskFailedError, batched, task
 from durable_queue.testing import make_context
 from tests.engine.common import atomic_only, counted_calls, memory_only
 from tests.engine.fault_support import OneHead
@@ -185,13 +185,14 @@ async def test_middleware_runs_once_for_a_call_of_tasks_with_equal_metadata(new_
 async def test_many_calls_of_one_item_get_one_warning_with_the_cause(new_shop, caplog, cause):
     """S35.3."""
     shop = new_shop(9, queue={"middleware": [contextmanager(lambda context: (yield))]})
-    for number in range(60):
+    await shop.add([-1, -2], metadata={"request": "shared"} if "metadata" in cause else {})
+    for number in range(30):
         arguments, metadata = (
             ([f"secret {number}"], {}) if "argument" in cause else ([], {"request": str(number)})
         )
         await shop.add([number], *arguments, metadata=metadata)
 
-    assert len(await shop.run()) == 60
+    assert len(await shop.run()) == 31
     [warning] = caplog.messages
     assert f"calls of the batched function 'price' have only one item, because {cause} differs" in warning
 
@@ -283,3 +284,15 @@ async def test_the_function_has_the_keys_of_its_items_and_no_context(make_queue)
         assert [await queue.result(one) for one in ids] == [ids[0], "second"]
     with make_context() as context:
         assert keys(3) == context.idempotency_key
+
+
+@memory_only
+@pytest.mark.parametrize("caller", [lambda function: function, batched(2)])
+async def test_a_direct_call_in_a_task_has_no_key(make_queue, caller):
+    """S35.11: a server would drop all such calls but the first, if each had the key of that task."""
+    keys = batched(9)(lambda numbers: TaskContext.idempotency_keys())
+    outer = task(caller(lambda number: [keys(1)]), type="outer")
+
+    async with make_queue(tasks=[outer]) as queue:
+        with pytest.raises(TaskFailedError, match="a direct call is no task"):
+            await queue.result(await queue.enqueue(outer.bind(0)))

@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from contextlib import contextmanager
 
 import pytest
 
@@ -75,6 +76,25 @@ async def test_a_call_goes_on_while_one_task_wants_it(new_shop, clock, caplog):
 
     assert await shop.results(ids) == [10, 20, 30]
     assert (shop.cancelled, caplog.messages) == (0, [])
+
+
+@memory_only
+async def test_middleware_sees_no_request_that_concerns_only_the_first_task(new_shop):
+    """S35.2."""
+
+    @contextmanager
+    def give_up(context):
+        yield
+        context.raise_if_cancelled()
+
+    shop = new_shop(3, queue={"middleware": [give_up]})
+    ids = await shop.add([1, 2, 3])
+    await shop.stall()
+    await shop.queue.cancel(ids[0])
+
+    shop.may_return.set()
+
+    assert await shop.results(ids) == [10, 20, 30]
 
 
 @atomic_only
