@@ -202,7 +202,8 @@ class DurableQueue(QueueBase):
         start: whether the ``with`` statement starts the queue. Pass False if the program only enqueues or reads, or
             calls `start` later. Making a queue never starts it.
         max_concurrent_tasks: how many tasks run at once. With an `AdaptiveConcurrency`, the queue chooses the number.
-            `set_max_concurrent_tasks` changes it later.
+            `set_max_concurrent_tasks` changes it later. Here and in every other limit, the tasks that share the call of
+            a `batched` function count as one.
         max_tasks_per_process: after how many attempts a process of ``run_in="process"`` is replaced by a new one. Use
             it for a library that leaks memory. By default there is no limit.
         process_initializer: a function without arguments that each process of ``run_in="process"`` calls once, before
@@ -959,7 +960,8 @@ class DurableQueue(QueueBase):
             within: also wait for the tasks and the runs of schedules that are due within this time.
             timeout: how long to wait at most. By default there is no limit.
             retries: whether to also wait for scheduled retries, except those of tasks that are held or whose gate is
-                closed. With endless retries, that may be for ever. It also ends the `wait` of a `batched` function.
+                closed. With endless retries, that may be for ever. Once no other task runs, it also ends the `wait`
+                of a `batched` function.
 
         Returns:
             How many tasks remain because they are scheduled, waiting, handed off or held.

@@ -89,13 +89,21 @@ def _result_type(annotation: Any) -> Any:
     """Return the type of one stored result, given what the function returns; None if that is no list."""
     types = []
     for one in alternatives(annotation):
-        element = NoneType if one is NoneType else element_type(one)
+        element = NoneType if one is NoneType else _element_of_results(one)
         if element is None:
             return None
         # An exception in the list fails its task, so it is never stored.
         results = [each for each in alternatives(element) if not _is_exception(each)]
         types += [element] if len(results) == len(alternatives(element)) else results
     return reduce(or_, types) if types else NoneType
+
+
+def _element_of_results(annotation: Any) -> Any:
+    origin, arguments = get_origin(_plain(annotation)), get_args(_plain(annotation))
+    if origin is tuple and arguments[1:] == (...,):
+        return arguments[0]
+    # Any other iterable could be a generator or a set.
+    return element_type(annotation) if origin in (None, list, Sequence) else None
 
 
 def _is_exception(annotation: Any) -> bool:

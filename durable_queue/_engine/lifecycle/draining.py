@@ -32,14 +32,11 @@ class Draining:
         """Return what remains once nothing runs and nothing becomes ready within the horizon."""
         if not retries:
             return await self._drain(horizon, timeout, retries=False)
-        limiter = self._parts.limiter
-        limiter.begin_finishing()
-        try:
-            if limiter.waits:
+        waits = self._parts.limiter.waits
+        with waits.finishing():
+            if waits.until:
                 self._parts.timers.wake_to_claim()
             return await self._drain(horizon, timeout, retries=True)
-        finally:
-            limiter.end_finishing()
 
     async def _drain(self, horizon: timedelta, timeout: timedelta | None, *, retries: bool) -> DrainResult:
         status, writer, worker, began = self._status, self._writer, self._worker, self._clock.monotonic()

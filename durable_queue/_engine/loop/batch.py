@@ -42,7 +42,10 @@ class Batch:
         self.fault = fault
 
     def give_up_searches(self) -> None:
-        """Let its pools make their calls without further items. The storage may fail at one of those each time."""
+        """Let its pools make their calls without further items, because the search or its write has failed.
+
+        Another search would find the same tasks, and one of them may be what the storage refuses.
+        """
         for pool in self.pools:
             pool.stop_growing()
             pool.end_search()

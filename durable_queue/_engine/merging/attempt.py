@@ -132,8 +132,8 @@ class BatchedAttempt(Attempt):
             self._has_bad_item = isinstance(error, batched.split_on) and not call.is_stopped
             if self._has_bad_item and len(items) > 1:
                 call.is_split = True
-                self._merging.groups.split([member.task.id for member in call.positions])
-                self._services.limiter.end_wait(task_type.name)
+                self._merging.keys.split([member.task.id for member in call.positions])
+                self._services.limiter.waits.end(task_type.name)
         else:
             try:
                 call.take_results(results_of(returned, items, given))
@@ -227,14 +227,14 @@ class BatchedAttempt(Attempt):
         if event in call.logged:
             return None
         call.logged.add(event)
-        return f"{remarks}; this line stands for all {len(call.positions):,} tasks of its call"
+        return f"{remarks}; its call had {len(call.positions):,} tasks, and gets only this line"
 
     def on_written(self) -> None:
         """Do what `Attempt.on_written` does, and give up the share of the slot."""
         super().on_written()
         if self._has_bad_item and isinstance(self.outcome, Failed) and self.outcome.may_retry:
             # Otherwise each retry would have another call split.
-            self._merging.groups.keep_alone(self.task.id)
+            self._merging.keys.keep_alone(self.task.id)
         self._release()
 
     def _release(self) -> None:

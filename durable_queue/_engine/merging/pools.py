@@ -1,6 +1,6 @@
 """Collects the attempts of batched functions into calls, and counts the slots that they take.
 
-A *pool* has the attempts of one group that are in no call yet. A member *arrives* when it has done all that comes
+A *pool* has the attempts with one key that are in no call yet. A member *arrives* when it has done all that comes
 before the call. It leaves the pool without a call if it ends first, for example with a hit in the cache.
 
 The pool makes a call as soon as enough members have arrived. If all have arrived and they are too few, it *asks* the
@@ -14,40 +14,49 @@ that is not full.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import Any
 
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.limits.limiter import Start
-from durable_queue._engine.merging.groups import Group, Groups
+from durable_queue._engine.merging.keys import CallKey, CallKeys
+from durable_queue._engine.merging.passed import PassedTasks
 from durable_queue._engine.merging.shared_call import Member, SharedCall
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue.tasks import StoredTask
 
 LEAST_ROOM = 0.1
-"""The share of a call below which the places of hits are not filled again. Each write would pass only a few hits."""
+"""The places of hits are filled again only while this share of a call is free.
+
+With one free place, a long row of hits would need a write for each hit.
+"""
 
 
 class Pool:
-    """The attempts of one group that are in no call yet.
+    """The attempts with one key that are in no call yet.
 
     Attributes:
-        task: one task of the group, which stands for the pool in the limits.
+        task: one of its tasks, which stands for the pool in the limits.
+        partners: the ids of the only tasks that its search has to look at; None for all ready tasks.
         members: the attempts, in the order of their claims.
         starts: its reservations in the rates, one for each slot that it takes.
+        gone: the hashes of the payloads whose attempts have left it without a call.
     """
 
-    # Whether a search may find further tasks, and whether the last one has left no ready task of the function.
-    _may_grow, _has_taken_all = True, False
-    _has_lost_member = False
-
-    def __init__(self, merging: Merging, group: Group, task: StoredTask) -> None:
-        self.merging, self.group, self.task = merging, group, task
+    def __init__(
+        self, merging: Merging, key: CallKey, task: StoredTask, partners: Sequence[str] | None
+    ) -> None:
+        self.merging, self.key, self.task, self.partners = merging, key, task, partners
         self.members: dict[Member, None] = {}
         self.starts: list[Start] = []
-        self._size = group.size
+        self.gone: set[int] = set()
+        self._size = key.size
         self._arrived: set[Member] = set()
+        # Whether a search may find further tasks.
+        self._may_grow = partners is None or bool(partners)
+        # Whether the last search has left no task of the function ready.
+        self._has_taken_all = False
 
     @property
     def room(self) -> int:
@@ -58,7 +67,7 @@ class Pool:
         """Take a new attempt."""
         self.members[member] = None
         if self.room < 0:
-            self.starts.append(self.merging.limiter.expect_shared_call(self.task, self.group.rates))
+            self.starts.append(self.merging.limiter.expect_shared_call(self.task, self.key.rates))
 
     def arrive(self, member: Member) -> None:
         """Note that the call need not wait for a member any longer."""
@@ -71,7 +80,7 @@ class Pool:
         if member in self.members:
             del self.members[member]
             self._arrived.discard(member)
-            self._has_lost_member = True
+            self.gone.add(hash(member.task.payload_text))
             if self.room >= self._size:
                 self.starts.pop().end()
             self._settle()
@@ -99,16 +108,12 @@ class Pool:
             self._make_call()
         if self in merging.asking or len(self._arrived) < len(self.members):
             return
-        if (
-            self.members
-            and self._may_grow
-            and not (self._has_lost_member and self.room < LEAST_ROOM * self._size)
-        ):
+        if self.members and self._may_grow and not (self.gone and self.room < LEAST_ROOM * self._size):
             merging.ask(self)
             return
         if self.members:
             self._make_call()
-        del merging.pools[self.group]
+        del merging.pools[self.key]
 
     def _make_call(self) -> None:
         members = list(islice(filter(self._arrived.__contains__, self.members), self._size))
@@ -117,11 +122,12 @@ class Pool:
         self._arrived.difference_update(members)
         call = SharedCall(members, self.starts.pop())
         self.merging.calls[call] = None
-        task_type = self.group.task_type
+        task_type = self.key.task_type
         assert task_type.batched is not None
         if self._has_taken_all and len(members) < self._size and call.leader is not None:
-            self.merging.limiter.begin_wait(task_type.name, task_type.batched.wait)
-        self._may_grow, self._has_taken_all, self._has_lost_member = True, False, False
+            self.merging.limiter.waits.begin(task_type.name, task_type.batched.wait)
+        self.partners, self._may_grow, self._has_taken_all = None, True, False
+        self.gone.clear()
 
 
 class Merging:
@@ -132,7 +138,7 @@ class Merging:
         wake: wakes its worker.
 
     Attributes:
-        pools: by group.
+        pools: by key.
         asking: the pools that wait for a search.
         expected: by task id, the pool for which a search has claimed the task, during the write of that claim.
         calls: those that hold a slot.
@@ -140,24 +146,23 @@ class Merging:
     """
 
     def __init__(self, services: Services, wake: Callable[[], None]) -> None:
-        self.limiter, self.groups = services.limiter, Groups(services)
-        self.pools: dict[Group, Pool] = {}
+        self.limiter, self.keys = services.limiter, CallKeys(services)
+        self.passed = PassedTasks()
+        self.pools: dict[CallKey, Pool] = {}
         self.asking: dict[Pool, None] = {}
         self.expected: dict[str, Pool] = {}
         self.calls: dict[SharedCall[Any], None] = {}
-        self.members: set[object] = set()
+        self.members: set[Any] = set()
         self._wake = wake
 
     def add(self, member: Member, task_type: TaskType) -> Pool:
-        """Put a new attempt into the pool of its group, and return that pool."""
-        task = member.task
+        """Put a new attempt into the pool of its key, and return that pool."""
+        task, partners = member.task, self.passed.take_partners(member.task)
         if (pool := self.expected.pop(task.id, None)) is None:
-            group = self.groups.of(task, task_type, task.attempts)
-            if (pool := self.pools.get(group)) is None:
-                pool = self.pools[group] = Pool(self, group, task)
-                if self.groups.is_loner(task):
-                    pool.stop_growing()
-        self.groups.note_claimed(task)
+            key = self.keys.of(task, task_type, task.attempts)
+            if (pool := self.pools.get(key)) is None:
+                pool = self.pools[key] = Pool(self, key, task, partners)
+        self.keys.note_claimed(task)
         self.members.add(member)
         pool.add(member)
         return pool

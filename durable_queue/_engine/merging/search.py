@@ -1,4 +1,4 @@
-"""The search for further tasks of a pool's group.
+"""The search for further tasks with a pool's key.
 
 It is an ordinary `claim_next`, so expiry, parking and the tasks that have to go first need no second rule. `PoolSearch`
 only takes the places of the limits, and of the source of ready tasks.
@@ -11,9 +11,9 @@ from collections.abc import Set as AbstractSet
 
 from durable_queue._core.ready_cache import ReadyCache
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.merging.groups import Group
+from durable_queue._engine.merging.keys import CallKey
 from durable_queue._engine.merging.pools import Pool
-from durable_queue.storage._ordering import is_eligible
+from durable_queue.storage._ordering import is_eligible, ready_key
 from durable_queue.tasks import StoredTask
 
 
@@ -37,21 +37,34 @@ class PoolSearch:
     ) -> None:
         self.wanted = pool.room
         self._pool, self._ready, self._with_key = pool, ready, with_key
-        self._group, self._type = pool.group, pool.task.type
-        self._lane = pool.group.limit_key if has_lanes else None
-        self._passed: dict[str, Group] = {}
+        self._key, self._type = pool.key, pool.task.type
+        self._lane = pool.key.limit_key if has_lanes else None
+        self._passed: dict[str, CallKey] = {}
+        self._partners = pool.partners
+        # For a cached function, the payloads of its attempts.
+        attempts = pool.merging.members if pool.key.task_type.cache else ()
+        self._payloads = {one.task.payload_text for one in attempts if one.task.type == self._type}
 
     def is_closed(self, task_type: str) -> bool:
         """Whether a type is another than the pool's."""
         return task_type != self._type
 
     def admits(self, task: StoredTask) -> bool:
-        """Return whether a task belongs to the pool's group."""
-        group = self._pool.merging.groups.of(self._with_key(task), self._group.task_type, task.attempts + 1)
-        if group == self._group:
-            return True
-        self._passed[task.id] = group
-        return False
+        """Return whether a task may join the pool."""
+        key = self._pool.merging.keys.of(self._with_key(task), self._key.task_type, task.attempts + 1)
+        if key != self._key:
+            self._passed[task.id] = key
+            return False
+        return not self._is_repetition(task)
+
+    def _is_repetition(self, task: StoredTask) -> bool:
+        """Note a task, and return whether it would only wait for an equal cached call, and so waste its place."""
+        # The repetition of a hit is a hit too, and gives its place back at once.
+        if not self._key.task_type.cache or hash(task.payload_text) in self._pool.gone:
+            return False
+        is_known = task.payload_text in self._payloads
+        self._payloads.add(task.payload_text)
+        return is_known
 
     def line_for(self, task: StoredTask) -> None:
         """Put no task into a line, because one that does not fit here may begin a call of its own."""
@@ -60,9 +73,12 @@ class PoolSearch:
         self, tx: Transaction, limit: int, skipped: AbstractSet[str], types: Collection[str] | None, /
     ) -> list[StoredTask]:
         """Return the next stored tasks of the function; if possible, only those with the pool's key."""
+        if self._partners is not None:
+            stored = await tx.storage.get_readable(self._partners)
+            return sorted((task for task in stored.values() if is_eligible(task, tx.now)), key=ready_key)
         if self._lane is not None:
             return await tx.storage.get_ready_of_keys(tx.now, limit, self._type, [self._lane])
-        self._ready.expect_calls_of(self._group.size)
+        self._ready.expect_calls_of(self._key.size)
         known = self._ready.known_of_type(tx.now, limit, self._type)
         return await self._ready.get(tx, limit, skipped, types) if known is None else known
 
@@ -77,14 +93,13 @@ class PoolSearch:
 
     async def finish(self, tx: Transaction, found: Sequence[StoredTask]) -> None:
         """Tell the pool what the search has claimed, and what it has left."""
-        pool = self._pool
+        pool, is_full, has_searched = self._pool, len(found) == self.wanted, self._partners is None
         # An adapter that cannot read ahead may name only one task at a time.
-        may_find_more = len(found) == self.wanted or (bool(found) and not tx.storage.can_read_ahead)
-        has_taken_all = not (may_find_more or self._passed or await self._has_left_ready(tx))
+        may_find_more = is_full or (bool(found) and not tx.storage.can_read_ahead)
+        has_taken_all = has_searched and not (may_find_more or self._passed or await self._has_left_ready(tx))
         pool.note_search(found, may_find_more=may_find_more, has_taken_all=has_taken_all)
-        pool.merging.groups.note_search(
-            self._group, self._passed, is_alone=len(pool.members) + len(found) == 1
-        )
+        is_alone = len(pool.members) + len(found) == 1
+        pool.merging.passed.note_search(self._key, self._passed, is_full=is_full, is_alone=is_alone)
 
     async def _has_left_ready(self, tx: Transaction) -> bool:
         """Whether a task of the function is still ready, such as one with another key."""

@@ -114,6 +114,7 @@ def test_the_item_has_no_keyword():
         (Annotated[list[Point], "rows"], list[Point], Point(1)),
         (list[list[int]], list[list[int]], [1, 2]),
         (list[Sequence[int] | str], list[Any], [1, 2]),
+        (list[Point], tuple[Point, ...], Point(1)),
         (list, Any, "text"),
     ],
 )
@@ -186,6 +187,7 @@ async def test_task_may_be_applied_again(make_queue):
         (lambda: batched(2)(lambda items=(): None), "has no default"),
         (lambda: register(annotated(str, list[str])), r"list first, or annotate it as values: list\[...\]"),
         (lambda: register(annotated(list[str], dict[str, int])), r"annotate it with -> list\[...\]"),
+        (lambda: register(annotated(list[str], Iterable[str])), r"annotate it with -> list\[...\]"),
         (lambda: register(lengths, run_in="process"), "leave out run_in"),
         (lambda: register(logged(lengths)), "another decorator above @batched"),
         (lambda: register(task(logged(batched(2)(len)), type="x")), "another decorator above @batched"),

@@ -1,5 +1,6 @@
 """What an error of an item or of a whole call means for each task."""
 
+import asyncio
 import gc
 import itertools
 import weakref
@@ -107,7 +108,7 @@ async def test_the_tasks_of_a_failed_call_are_retried_together(new_shop, clock, 
     assert "raise self.errors[number]" in failures[-1].stack_trace
     [line] = caplog.messages
     assert "OSError at" in line
-    assert f"all {size} tasks of its call" in line
+    assert f"its call had {size} tasks" in line
 
 
 @memory_only
@@ -216,3 +217,43 @@ async def test_items_are_freed_without_the_garbage_collector(make_queue, ending)
             assert [one() for one in references] == [None] * len(references)
     finally:
         gc.enable()
+
+
+@memory_only
+async def test_the_traceback_of_a_call_is_logged_once(new_shop, caplog):
+    """S35.5."""
+    shop = new_shop(3, retries=1, queue={"log_tracebacks": True})
+    shop.errors = {0: OSError("down")}
+    await shop.add(range(3))
+
+    await shop.run()
+
+    [line] = caplog.messages
+    assert "OSError: down" in line
+
+
+@memory_only
+async def test_a_call_that_has_timed_out_is_not_split(make_queue, clock):
+    """S35.5: it may have done a part of its work."""
+    began = asyncio.Event()
+
+    @task(timeout=5)
+    @batched(2, split_on=BadRequestError)
+    async def send(numbers: list[int]) -> None:
+        began.set()
+        try:
+            await asyncio.Future()
+        finally:
+            raise BadRequestError
+
+    queue = make_queue(tasks=[send])
+    ids = await queue.enqueue_all([send.bind(1), send.bind(2)])
+    await queue.start()
+    await began.wait()
+    clock.advance(5)
+    await settle()
+
+    try:
+        assert await statuses(queue, ids) == ["failed"] * 2
+    finally:
+        await queue.stop(grace=0)

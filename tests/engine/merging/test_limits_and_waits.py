@@ -1,8 +1,10 @@
 """Limits count calls, and a call that is not full makes the next one wait."""
 
+import threading
+
 import pytest
 
-from durable_queue import RateLimit, ReasonKind, batched, task
+from durable_queue import ManualGate, RateLimit, ReasonKind, batched, task
 from tests.engine.common import atomic_only, memory_only
 from tests.helpers.settling import settle
 from tests.helpers.waiting import eventually
@@ -169,3 +171,60 @@ async def test_a_function_that_is_replaced_while_a_call_fills_keeps_to_its_slot(
     await settle()
 
     assert len(shop.calls) == (await shop.queue.health()).slots_used == 1
+
+
+@memory_only
+@pytest.mark.parametrize("ending", ["hit", "hold", "cancel"])
+async def test_a_pool_that_makes_no_call_gives_its_start_of_the_rate_back(new_shop, flaky, clock, ending):
+    """S35.6, S35.10."""
+    # With a gate, the worker leaves even a hit to an attempt.
+    shop = new_shop(
+        2,
+        cache_by=lambda numbers: numbers,
+        requires={"net"},
+        rate_limit=RateLimit(1, per=60),
+        queue={"storage": flaky, "gates": {"net": ManualGate()}},
+    )
+    await shop.add([1])
+    await shop.run()
+    clock.advance(60)
+    look_up = flaky.gate("get_entries")
+    [first] = await shop.add([1 if ending == "hit" else 2])
+    await look_up.reached()
+    if ending != "hit":
+        await (shop.queue.hold(first) if ending == "hold" else shop.queue.cancel(first, force=True))
+    look_up.release()
+    await shop.run()
+
+    await shop.add([3])
+
+    assert await shop.run() == [[1], [3]]
+
+
+@memory_only
+@pytest.mark.medium
+async def test_a_thread_past_its_timeout_is_overdue_in_one_slot(make_queue, clock, caplog, monkeypatch):
+    """S35.6."""
+    monkeypatch.setattr("durable_queue._engine.attempts.attempt.OVERDUE_SECONDS", 0)
+    began, may_return = threading.Semaphore(0), threading.Event()
+
+    def block(items):
+        began.release()
+        may_return.wait(60)
+
+    hang, other = task(batched(3)(block), timeout=5), task(block, type="other")
+    queue = make_queue(tasks=[hang, other], max_concurrent_tasks=2)
+    *_, last = await queue.enqueue_all([*map(hang.bind, range(3)), other.bind(0), other.bind(1)])
+    await queue.start()
+    try:
+        for _ in range(2):
+            await eventually(lambda: began.acquire(blocking=False))
+        await settle()
+        clock.advance(5)
+        await eventually(lambda: caplog.messages)
+        [reason] = (await queue.explain(last)).reasons
+    finally:
+        may_return.set()
+
+    assert (reason.kind, reason.count, reason.is_overdue) == (ReasonKind.SLOTS, 2, False)
+    assert "raise_if_cancelled" not in caplog.messages[0]

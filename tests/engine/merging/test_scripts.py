@@ -80,7 +80,20 @@ def test_equal_items_are_paid_once(calls, slots, options):
     """S35.10."""
     embed_all(list("aabacccccccccccccdab"), MemoryQueueStorage(), size=4, slots=slots, **options)
 
-    assert sorted(text for call in calls() for text in call) == list("abcd")
+    made = calls()
+    assert sorted(text for call in made for text in call) == list("abcd")
+    # With several slots, equal items are claimed together before any of them is in a call.
+    assert len(made) == 1 or slots > 1
+
+
+@pytest.mark.medium
+def test_the_repetitions_of_a_hit_do_not_keep_new_items_apart(tmp_path, calls):
+    """S35.10."""
+    embed_all([""], tmp_path / "run.db", cache=True)
+
+    embed_all(["a", *[""] * 700, "b"], tmp_path / "run.db", size=100, cache=True)
+
+    assert calls() == [[""], ["a", "b"]]
 
 
 def count_bytes(files: list[Path]) -> list[int]:
@@ -169,7 +182,7 @@ def test_a_seed_fixes_the_calls():
 
 @pytest.mark.medium
 def test_an_exit_of_the_function_interrupts_all_its_tasks(tmp_path):
-    """S35.8: so the item that exits ends up alone, and the others complete."""
+    """S35.8: so the item that exits ends up alone."""
 
     @task
     @batched(3)

@@ -4,10 +4,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from durable_queue import QueueStateError, RateLimit, TaskContext, TaskFailedError, batched, task
+from durable_queue import QueueStateError, RateLimit, TaskContext, batched, task
 from durable_queue.testing import make_context
 from tests.engine.common import atomic_only, counted_calls, memory_only
 from tests.engine.fault_support import OneHead
+from tests.helpers.waiting import eventually
 
 
 @atomic_only
@@ -212,14 +213,17 @@ async def test_two_models_or_many_limit_keys_get_no_warning(new_shop, caplog):
 
 @memory_only
 @pytest.mark.medium
-async def test_a_backlog_that_cannot_be_merged_costs_little_more_than_calls_of_one(new_shop):
+@pytest.mark.parametrize(
+    ("user_of", "calls"), [(str, 600), (lambda one: str(one // 2), 300), (lambda one: str(one % 200), 200)]
+)
+async def test_a_backlog_with_many_keys_costs_little_more_than_calls_of_one(new_shop, user_of, calls):
     """S35.3."""
     work = []
     for size in 1, 100:
         shop = new_shop(size)
-        await shop.queue.enqueue_all([shop.price.bind(number, str(number)) for number in range(1000)])
+        await shop.queue.enqueue_all([shop.price.bind(number, user_of(number)) for number in range(600)])
         with counted_calls() as count:
-            assert len(await shop.run()) == 1000
+            assert len(await shop.run()) == (600 if size == 1 else calls)
         work.append(count())
         await shop.queue.close()
 
@@ -273,7 +277,7 @@ async def test_the_function_has_the_keys_of_its_items_and_no_context(make_queue)
     @task
     @batched(9)
     def keys(numbers: list[int]) -> list[str]:
-        if len(numbers) > 1:
+        if numbers != [3]:
             with pytest.raises(QueueStateError, match=r"has no context.*idempotency_keys\(\)"):
                 TaskContext.current()
         return TaskContext.idempotency_keys()
@@ -294,5 +298,36 @@ async def test_a_direct_call_in_a_task_has_no_key(make_queue, caller):
     outer = task(caller(lambda number: [keys(1)]), type="outer")
 
     async with make_queue(tasks=[outer]) as queue:
-        with pytest.raises(TaskFailedError, match="a direct call is no task"):
-            await queue.result(await queue.enqueue(outer.bind(0)))
+        failed = await queue.wait(await queue.enqueue(outer.bind(0)))
+    assert "a direct call is no task" in failed.last_failure.error
+
+
+@memory_only
+async def test_a_retry_does_not_rely_on_an_old_search(new_shop, clock):
+    """S35.3."""
+    shop = new_shop(9, retries=1)
+    shop.bad = {1}
+    await shop.queue.enqueue_all([shop.price.bind(number, str(number)) for number in range(30)])
+    await shop.run()
+    await shop.add([100], "1", delay=60)
+    clock.advance(60)
+
+    assert (await shop.run())[-1] == [1, 100]
+
+
+@memory_only
+async def test_a_task_does_not_join_a_call_beside_an_earlier_one_with_its_key(new_shop):
+    """S35.3, S2.22."""
+    shop = new_shop(2, queue={"max_concurrent_tasks": 2})
+    old = await shop.queue.enqueue(shop.price.bind(1), deduplication_key="key")
+    await shop.stall()
+    await shop.queue.cancel(old)
+    await shop.queue.pause()
+    await shop.add([2])
+    await shop.queue.enqueue(shop.price.bind(3), deduplication_key="key")
+    await shop.queue.resume()
+    await eventually(lambda: len(shop.calls) == 2)
+
+    shop.may_return.set()
+
+    assert await shop.run() == [[1], [2], [3]]

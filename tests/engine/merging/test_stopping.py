@@ -1,12 +1,15 @@
 """Cancels, holds, stops, crashes and failing writes, before and during a shared call."""
 
 import asyncio
+import subprocess
+import sys
 import threading
 from contextlib import contextmanager
 
 import pytest
 
-from durable_queue import ManualGate, batched, task
+from durable_queue import ManualGate, RunState, batched, task
+from durable_queue.queue import engine_of
 from durable_queue.testing import crash
 from tests.engine.common import atomic_only, begin_stop, memory_only, statuses
 from tests.engine.fault_support import RefusingMemory, ends_of, starts_of, time_goes_on
@@ -236,3 +239,52 @@ async def test_calls_are_full_beside_a_record_that_the_storage_refuses(new_shop,
         assert await shop.results(ids) == [*range(0, 400, 10)]
     assert sorted(one for call in shop.calls for one in call) == [*range(40)]
     assert len(shop.calls) <= 15
+
+
+@memory_only
+async def test_a_stop_repeats_no_item_that_must_not_be_repeated(new_shop):
+    """S35.7."""
+    shop = new_shop(3, rerun_interrupted=False)
+    ids = await shop.add(range(3))
+    await shop.stall()
+
+    await shop.queue.stop(grace=0)
+
+    assert await statuses(shop.queue, ids) == ["failed"] * 3
+
+
+@memory_only
+async def test_a_call_goes_on_without_further_items_if_their_search_fails(new_shop, flaky, clock):
+    """S35.1."""
+    shop = new_shop(3, queue={"storage": flaky})
+    ids = await shop.add(range(2))
+    flaky.fail_until_cleared("get_ready_types")
+
+    async with time_goes_on(shop.queue, clock):
+        await shop.queue.start()
+        assert await shop.results(ids) == [0, 10]
+    assert shop.calls == [[0], [1]]
+
+
+@memory_only
+@pytest.mark.medium
+@pytest.mark.parametrize("has_subprocess", [True, False])
+async def test_ctrl_c_spoils_the_results_of_all_items_if_a_subprocess_has_ended(make_queue, has_subprocess):
+    """S35.1, S7.10."""
+
+    @task(cache="arguments")
+    @batched(2)
+    async def convert(numbers: list[int]) -> list[int]:
+        if has_subprocess:
+            await asyncio.to_thread(subprocess.run, [sys.executable, "-c", ""], check=True)
+        engine_of(queue).consumer.interruptions.notice_signal(is_ctrl_c=True)
+        await queue.pause()
+        return numbers
+
+    queue = make_queue(tasks=[convert])
+    ids = await queue.enqueue_all([convert.bind(1), convert.bind(2)])
+    await queue.start()
+    await eventually(lambda: queue.run_state is RunState.PAUSED)
+    await queue.stop()
+
+    assert await statuses(queue, ids) == ["pending" if has_subprocess else "completed"] * 2

@@ -1,17 +1,14 @@
-"""The rule that says which tasks may share a call, and the warning if that rule keeps many tasks apart."""
+"""The rule that says which tasks may share a call: those with equal keys."""
 
 from __future__ import annotations
 
 import json
-from collections import Counter
-from collections.abc import Mapping, Sequence
-from itertools import islice
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from durable_queue._core.precedence import is_last_run
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.limits.rates import RateKeys, keys_of
-from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry.migration import migrated
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
@@ -19,8 +16,8 @@ from durable_queue._util.facts import facts_at, facts_from
 from durable_queue._util.signatures import POSITIONAL
 from durable_queue.tasks import StoredTask
 
-MANY_ALONE = 20
-"""How many tasks in a row must each have other arguments or metadata, before that counts as the program's habit."""
+UNREADABLE = ""
+"""The name under which a task has its own id among the arguments of its key, if those cannot be compared."""
 
 _OF_TRACES = ("traceparent", "tracestate")
 
@@ -28,7 +25,7 @@ _Texts = frozenset[tuple[str, str]]
 _NOTHING: _Texts = frozenset()
 
 
-class Group(NamedTuple):
+class CallKey(NamedTuple):
     """All that must be equal for two tasks to share a call.
 
     Attributes:
@@ -53,28 +50,28 @@ class Group(NamedTuple):
         assert self.task_type.batched is not None
         return self.task_type.batched.size if self.only is None else len(self.only)
 
+    def has_limits_of(self, other: CallKey) -> bool:
+        """Whether another key differs at most in its arguments and metadata."""
+        return (self.limit_key, self.rates, self.only) == (other.limit_key, other.rates, other.only)
 
-class Groups:
-    """Finds the group of each task of a batched function."""
+
+class CallKeys:
+    """Finds the key of each task of a batched function."""
 
     def __init__(self, services: Services) -> None:
         self._limiter, self._hooks = services.limiter, services.drafter.hooks
         self._interruption_of = services.drafter.registry.interruption_of
         # For a task whose call was split, the ids in its half. A restart forgets them, and finds the bad item again.
         self._halves: dict[str, frozenset[str]] = {}
-        # By type, ready tasks for which a search would find no others.
-        self._loners: dict[str, set[str]] = {}
-        # By type, the hashes of the groups that have had a single task since the last call with several.
-        self._groups_of_one: dict[str, set[int]] = {}
 
-    def of(self, task: StoredTask, task_type: TaskType, attempt: int) -> Group:
-        """Return the group of a task in the attempt with this number."""
+    def of(self, task: StoredTask, task_type: TaskType, attempt: int) -> CallKey:
+        """Return the key of a task in the attempt with this number."""
         metadata = _NOTHING
         if self._hooks.middleware and task.metadata_text:
             metadata = frozenset(pair for pair in task.metadata.items() if pair[0] not in _OF_TRACES)
         # The item may be what has killed the process.
         is_suspect = task.interruptions > 0 and is_last_run(task, attempt, self._interruption_of)
-        return Group(
+        return CallKey(
             task_type,
             _other_arguments(task, task_type),
             metadata,
@@ -97,39 +94,6 @@ class Groups:
         """Forget the half of a task that has joined the pool of that half."""
         self._halves.pop(task.id, None)
 
-    def is_loner(self, task: StoredTask) -> bool:
-        """Whether a recent search has seen no other task of this task's group."""
-        return task.id in self._loners.get(task.type, ())
-
-    def note_search(self, group: Group, passed: Mapping[str, Group], *, is_alone: bool) -> None:
-        """Learn from a search for the tasks of a group.
-
-        Args:
-            group: that group.
-            passed: by id and in their order, the groups of the ready tasks that did not fit.
-            is_alone: whether the group's call has a single task in spite of the search.
-        """
-        name, counts = group.task_type.name, Counter(passed.values())
-        if len(passed) >= MANY_ALONE:
-            # Otherwise each claim would read them all again. The search has not looked far behind the later ones.
-            earlier = islice(passed.items(), len(passed) // 2)
-            self._loners[name] = {task_id for task_id, other in earlier if counts[other] == 1}
-        if not is_alone:
-            self._groups_of_one.pop(name, None)
-        self._warn_of_many(group, [other for other, count in counts.items() if count == 1])
-
-    def _warn_of_many(self, group: Group, others: Sequence[Group]) -> None:
-        # Keys of limits and halves are meant to keep tasks apart.
-        alike = group._replace(arguments=_NOTHING, metadata=_NOTHING)
-        others = [one for one in others if one._replace(arguments=_NOTHING, metadata=_NOTHING) == alike]
-        if not others:
-            return
-        seen = self._groups_of_one.setdefault(group.task_type.name, set())
-        seen.update(map(hash, others))
-        if len(seen) >= MANY_ALONE:
-            seen.clear()
-            group.task_type.notices.warn(_calls_have_one_item(group, others[0]))
-
 
 def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
     """Return the stored form of each argument beside the item: its JSON, its outputs and its facts."""
@@ -143,7 +107,7 @@ def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
         if not is_current:
             if places or facts:
                 # `migrate` may move these to other arguments.
-                return frozenset([("", task.id)])
+                return frozenset([(UNREADABLE, task.id)])
             data = migrated(task, data, task_type.version, task_type.migrate)
         del data[task_type.batched.parameter]
         return frozenset(
@@ -151,19 +115,4 @@ def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
             for name, value in data.items()
         )
     except Exception:  # noqa: BLE001 - the attempt of this task will say what is wrong, in a call of its own
-        return frozenset([("", task.id)])
-
-
-def _calls_have_one_item(one: Group, other: Group) -> Notice:
-    names = sorted({name for name, _ in one.arguments ^ other.arguments})
-    if names == [""]:
-        cause = "its stored calls do not fit its parameters, or are of an older version"
-    elif names:
-        cause = f"the argument {names[-1]!r} differs; make it a part of the item"
-    else:
-        key = min(name for name, _ in one.metadata ^ other.metadata)
-        cause = (
-            f"the metadata {key!r} differs, and the queue's middleware runs once for each call; make it a part of "
-            "the item, or leave it out for these tasks"
-        )
-    return Notice("one item", f"many calls of the batched function {{}} have only one item, because {cause}")
+        return frozenset([(UNREADABLE, task.id)])

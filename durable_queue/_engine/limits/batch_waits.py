@@ -1,0 +1,90 @@
+"""When the next call of a batched function waits for further items (S35.9).
+
+A wait begins with a call that is not full and has taken all ready tasks. To the claims it is a rate that is used up.
+It ends early where it could bring no further item.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+
+from durable_queue._core.transaction import Transaction
+from durable_queue._engine.limits.rates import microseconds
+from durable_queue.clock import QueueClock
+from durable_queue.storage._ordering import is_eligible
+from durable_queue.tasks import StoredTask
+
+DEFAULT_WAIT = timedelta(seconds=1)
+
+WAIT_NAME = "wait of @batched"
+"""The name of the rate that an explanation shows."""
+
+
+class BatchWaits:
+    """The waits of one queue.
+
+    Attributes:
+        until: by the name of a function, when its wait ends, in `microseconds`.
+    """
+
+    def __init__(self, clock: QueueClock) -> None:
+        self.until: dict[str, int] = {}
+        self._clock = clock
+        self._is_default: dict[str, bool] = {}
+        self._finishers = 0
+
+    def begin(self, name: str, wait: timedelta | None) -> None:
+        """Hold back the next call of a function, given its option `wait`."""
+        period = DEFAULT_WAIT if wait is None else wait
+        self.until[name] = microseconds(self._clock) + period // timedelta(microseconds=1)
+        self._is_default[name] = wait is None
+
+    def end(self, name: str) -> None:
+        """Let the next call of a function start."""
+        self.until.pop(name, None)
+
+    def end_for_successors(self, tx: Transaction, concluded: Iterable[StoredTask]) -> None:
+        """End the wait of a function if the outcomes of its tasks have made the next one ready, as with `in_order`.
+
+        Otherwise only one task of such a backlog would run after each wait.
+        """
+        ended = [task for task in concluded if task.type in self.until]
+        ids = {(task.type, task.id) for task in ended}
+        groups = {(task.type, task.group) for task in ended if task.in_order}
+        for task in tx.records.values() if ended else ():
+            if task is None or not is_eligible(task, tx.now):
+                continue
+            is_next_in_order = task.in_order and (task.type, task.group) in groups
+            if is_next_in_order or any((task.type, other) in ids for other in task.depends_on):
+                self.end(task.type)
+
+    def end_in_idle_queue(self, next_start: float | None) -> bool:
+        """End the waits that last only while other tasks run, and return whether there was one.
+
+        Args:
+            next_start: when the first task may start that a rate or a wait holds back; None without one.
+        """
+        ending = [
+            name
+            for name, until in self.until.items()
+            # A task that starts before the end of the wait may bring further items.
+            if self._is_default[name] or (self._finishers and (next_start is None or next_start >= until))
+        ]
+        for name in ending:
+            self.end(name)
+        return bool(ending)
+
+    def expect_no_enqueues(self) -> None:
+        """Do for good what `finishing` does for a block."""
+        self._finishers += 1
+
+    @contextmanager
+    def finishing(self) -> Iterator[None]:
+        """Let every wait end in an idle queue, while a caller waits for the end of all work."""
+        self._finishers += 1
+        try:
+            yield
+        finally:
+            self._finishers -= 1
