@@ -35,7 +35,7 @@ DURABLE_QUEUE = {
     *("DeadLetter", "DeadReason", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
     *("Consumer", "Preview", "TaskPostponed", "Task", "TaskEvent", "TaskFailedError"),
-    *("Call", "TaskFunction", "TaskId", "task", "run"),
+    *("Call", "TaskFunction", "TaskId", "task", "batched", "run"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
@@ -156,6 +156,7 @@ SIGNATURES = {
     DurableQueue.hold: "task_id, *, group, interrupt",
     DurableQueue.release: "task_id, *, group",
     DurableQueue.explain_group: "group",
+    TaskContext.idempotency_keys: "",
     TaskContext.wait_cancelled: "",
     TaskContext.popen: "args, *, grace, check, **options",
     TaskContext.hand_off: "reference, *, deadline",
