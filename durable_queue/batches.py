@@ -92,8 +92,8 @@ def batched(
     Args:
         size: the most items in one call, up to 10,000.
         wait: how long the next call waits for items, after a call that was not full has taken all ready tasks. By
-            default it waits up to a second, and only while other tasks run. Under `run` and
-            ``drain(retries=True)``, every wait ends when no other task runs.
+            default it waits up to a second, and only while other tasks run. Once no other task runs, the wait is also
+            ended by ``drain(retries=True)``, and by `run` if no further item can come in time.
         split_on: an exception class, or a tuple of them, which means that an item is bad and that nothing was done. The
             items are then tried in halves, until the bad one fails alone. That uses up no attempt of the others.
 

@@ -105,12 +105,13 @@ class TaskContext:
             QueueStateError: no batched function runs here, or it was called directly and so its item has no key.
         """
         backend = current_backend.get()
-        if backend is None or backend.is_of_test:
-            return [TaskContext.current().idempotency_key]
-        if backend.item_keys is None or is_in_direct_call.get():
+        if backend is not None and backend.is_of_test:
+            return [effect_key(backend.task)]
+        if backend is None or backend.item_keys is None or is_in_direct_call.get():
             raise QueueStateError(
                 "only the tasks of a batched function have these keys, and a direct call is no task; bind the item, "
-                "and spawn that call or return its output. Other tasks have TaskContext.current().idempotency_key"
+                "and enqueue that call or return its output. Other tasks have TaskContext.current().idempotency_key. "
+                "In a test, write `with durable_queue.testing.make_context():`"
             )
         return list(backend.item_keys)
 

@@ -34,6 +34,7 @@ class BatchWaits:
         self._clock = clock
         self._is_default: dict[str, bool] = {}
         self._finishers = 0
+        self._expects_enqueues = True
 
     def begin(self, name: str, wait: timedelta | None) -> None:
         """Hold back the next call of a function, given its option `wait`."""
@@ -69,16 +70,19 @@ class BatchWaits:
         ending = [
             name
             for name, until in self.until.items()
-            # A task that starts before the end of the wait may bring further items.
-            if self._is_default[name] or (self._finishers and (next_start is None or next_start >= until))
+            if self._is_default[name] or self._finishers or self._is_in_vain(until, next_start)
         ]
         for name in ending:
             self.end(name)
         return bool(ending)
 
+    def _is_in_vain(self, until: int, next_start: float | None) -> bool:
+        # Without enqueues, only a task that starts before the end of the wait can bring further items.
+        return not self._expects_enqueues and (next_start is None or next_start >= until)
+
     def expect_no_enqueues(self) -> None:
-        """Do for good what `finishing` does for a block."""
-        self._finishers += 1
+        """Note that the queue runs a script, whose tasks are all known at its start or come from other tasks."""
+        self._expects_enqueues = False
 
     @contextmanager
     def finishing(self) -> Iterator[None]:

@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
+from durable_queue._core.ready_cache import MAX_SKIPPED
 from durable_queue._engine.merging.keys import UNREADABLE, CallKey
 from durable_queue._engine.notices import Notice
 from durable_queue.tasks import StoredTask
@@ -50,9 +51,11 @@ class PassedTasks:
         for task_id, other in passed.items():
             ids_by_key[other].append(task_id)
         if len(ids_by_key) >= MANY_KEYS and not is_full:
-            # A task in the second half may have partners just beyond the end of the search.
-            first_half = islice(passed.items(), len(passed) // 2)
-            self._partners[name] = {task_id: ids_by_key[other] for task_id, other in first_half}
+            # A search gives up after `MAX_SKIPPED` tasks. Then a key in its second half may go on beyond its end.
+            known = set(passed if len(passed) <= MAX_SKIPPED else islice(passed, len(passed) // 2))
+            self._partners[name] = {
+                one: ids for ids in ids_by_key.values() if ids[-1] in known for one in ids
+            }
         if not is_alone:
             self._keys_of_one[name].clear()
         # Keys of limits and halves are meant to keep tasks apart, so those get no warning.

@@ -41,7 +41,7 @@ class Pool:
         partners: the ids of the only tasks that its search has to look at; None for all ready tasks.
         members: the attempts, in the order of their claims.
         starts: its reservations in the rates, one for each slot that it takes.
-        gone: the hashes of the payloads whose attempts have left it without a call.
+        takes_repetitions: whether a cached task may join although an equal one is under way.
     """
 
     def __init__(
@@ -50,13 +50,15 @@ class Pool:
         self.merging, self.key, self.task, self.partners = merging, key, task, partners
         self.members: dict[Member, None] = {}
         self.starts: list[Start] = []
-        self.gone: set[int] = set()
+        self.takes_repetitions = False
         self._size = key.size
         self._arrived: set[Member] = set()
         # Whether a search may find further tasks.
         self._may_grow = partners is None or bool(partners)
         # Whether the last search has left no task of the function ready.
         self._has_taken_all = False
+        # Whether a member has left since the last call, as a hit does.
+        self._has_lost_member = False
 
     @property
     def room(self) -> int:
@@ -80,7 +82,7 @@ class Pool:
         if member in self.members:
             del self.members[member]
             self._arrived.discard(member)
-            self.gone.add(hash(member.task.payload_text))
+            self._has_lost_member = True
             if self.room >= self._size:
                 self.starts.pop().end()
             self._settle()
@@ -108,7 +110,8 @@ class Pool:
             self._make_call()
         if self in merging.asking or len(self._arrived) < len(self.members):
             return
-        if self.members and self._may_grow and not (self.gone and self.room < LEAST_ROOM * self._size):
+        is_full_enough = self._has_lost_member and self.room < LEAST_ROOM * self._size
+        if self.members and self._may_grow and not is_full_enough:
             merging.ask(self)
             return
         if self.members:
@@ -126,8 +129,8 @@ class Pool:
         assert task_type.batched is not None
         if self._has_taken_all and len(members) < self._size and call.leader is not None:
             self.merging.limiter.waits.begin(task_type.name, task_type.batched.wait)
-        self.partners, self._may_grow, self._has_taken_all = None, True, False
-        self.gone.clear()
+        self.partners, self._may_grow = None, True
+        self.takes_repetitions = self._has_taken_all = self._has_lost_member = False
 
 
 class Merging:

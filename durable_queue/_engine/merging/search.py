@@ -41,8 +41,9 @@ class PoolSearch:
         self._lane = pool.key.limit_key if has_lanes else None
         self._passed: dict[str, CallKey] = {}
         self._partners = pool.partners
-        # For a cached function, the payloads of its attempts.
-        attempts = pool.merging.members if pool.key.task_type.cache else ()
+        self._passes_repetitions = bool(pool.key.task_type.cache) and not pool.takes_repetitions
+        self._has_passed_repetition = False
+        attempts = pool.merging.members if self._passes_repetitions else ()
         self._payloads = {one.task.payload_text for one in attempts if one.task.type == self._type}
 
     def is_closed(self, task_type: str) -> bool:
@@ -55,16 +56,13 @@ class PoolSearch:
         if key != self._key:
             self._passed[task.id] = key
             return False
-        return not self._is_repetition(task)
-
-    def _is_repetition(self, task: StoredTask) -> bool:
-        """Note a task, and return whether it would only wait for an equal cached call, and so waste its place."""
-        # The repetition of a hit is a hit too, and gives its place back at once.
-        if not self._key.task_type.cache or hash(task.payload_text) in self._pool.gone:
-            return False
-        is_known = task.payload_text in self._payloads
-        self._payloads.add(task.payload_text)
-        return is_known
+        if self._passes_repetitions:
+            # The task would only wait for the equal cached call, so a new item makes better use of its place.
+            if task.payload_text in self._payloads:
+                self._has_passed_repetition = True
+                return False
+            self._payloads.add(task.payload_text)
+        return True
 
     def line_for(self, task: StoredTask) -> None:
         """Put no task into a line, because one that does not fit here may begin a call of its own."""
@@ -96,6 +94,9 @@ class PoolSearch:
         pool, is_full, has_searched = self._pool, len(found) == self.wanted, self._partners is None
         # An adapter that cannot read ahead may name only one task at a time.
         may_find_more = is_full or (bool(found) and not tx.storage.can_read_ahead)
+        if self._has_passed_repetition and not is_full:
+            # They may have the places that are left. Otherwise they would need a claim of their own under the rates.
+            pool.takes_repetitions = may_find_more = True
         has_taken_all = has_searched and not (may_find_more or self._passed or await self._has_left_ready(tx))
         pool.note_search(found, may_find_more=may_find_more, has_taken_all=has_taken_all)
         is_alone = len(pool.members) + len(found) == 1

@@ -5,7 +5,7 @@ import threading
 import pytest
 
 from durable_queue import ManualGate, RateLimit, ReasonKind, batched, task
-from tests.engine.common import atomic_only, memory_only
+from tests.engine.common import atomic_only, memory_only, statuses
 from tests.helpers.settling import settle
 from tests.helpers.waiting import eventually
 
@@ -228,3 +228,43 @@ async def test_a_thread_past_its_timeout_is_overdue_in_one_slot(make_queue, cloc
 
     assert (reason.kind, reason.count, reason.is_overdue) == (ReasonKind.SLOTS, 2, False)
     assert "raise_if_cancelled" not in caplog.messages[0]
+
+
+@memory_only
+@pytest.mark.parametrize("options", [{"cache": "arguments"}, {"cache_by": lambda numbers: numbers}])
+async def test_a_repeated_item_needs_no_start_of_the_rate_and_leaves_the_wait_alone(new_shop, clock, options):
+    """S35.9, S35.10."""
+    shop = new_shop(9, wait=60, rate_limit=RateLimit(1, per=10), **options)
+    ids = await shop.add([1, 2, 1])
+    await shop.run()
+    assert await statuses(shop.queue, ids) == ["completed"] * 3
+
+    clock.advance(10)
+    await shop.add([3])
+
+    assert await shop.run() == [[1, 2]]
+
+
+@memory_only
+async def test_repetitions_beside_a_full_call_complete_without_the_rate(new_shop):
+    """S35.10."""
+    shop = new_shop(2, cache="arguments", rate_limit=RateLimit(1, per=10))
+    ids = await shop.add([1, 1, 1, 2])
+
+    assert await shop.run() == [[1, 2]]
+    assert await statuses(shop.queue, ids) == ["completed"] * 4
+
+
+@memory_only
+async def test_a_drain_with_retries_ends_the_wait_beside_a_task_that_waits_for_a_rate(new_shop):
+    """S35.9."""
+    shop = new_shop(3, wait=600)
+    shop.queue.add_rate_limit("slow", RateLimit(1, per=100), types=[shop.other])
+    await shop.add([1])
+    await shop.queue.enqueue_all([shop.other.bind(0), shop.other.bind(1)])
+    await shop.run()
+    await shop.add([2])
+
+    await shop.queue.drain(retries=True)
+
+    assert shop.calls == [[1], "other", [2]]

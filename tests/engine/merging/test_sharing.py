@@ -1,5 +1,6 @@
 """Which tasks share a call."""
 
+import asyncio
 from contextlib import contextmanager
 
 import pytest
@@ -214,16 +215,16 @@ async def test_two_models_or_many_limit_keys_get_no_warning(new_shop, caplog):
 @memory_only
 @pytest.mark.medium
 @pytest.mark.parametrize(
-    ("user_of", "calls"), [(str, 600), (lambda one: str(one // 2), 300), (lambda one: str(one % 200), 200)]
+    ("user_of", "calls"), [(str, 480), (lambda one: str(one // 2), 240), (lambda one: str(one % 160), 160)]
 )
 async def test_a_backlog_with_many_keys_costs_little_more_than_calls_of_one(new_shop, user_of, calls):
     """S35.3."""
     work = []
     for size in 1, 100:
         shop = new_shop(size)
-        await shop.queue.enqueue_all([shop.price.bind(number, user_of(number)) for number in range(600)])
+        await shop.queue.enqueue_all([shop.price.bind(number, user_of(number)) for number in range(480)])
         with counted_calls() as count:
-            assert len(await shop.run()) == (600 if size == 1 else calls)
+            assert len(await shop.run()) == (480 if size == 1 else calls)
         work.append(count())
         await shop.queue.close()
 
@@ -331,3 +332,63 @@ async def test_a_task_does_not_join_a_call_beside_an_earlier_one_with_its_key(ne
     shop.may_return.set()
 
     assert await shop.run() == [[1], [2], [3]]
+
+
+@memory_only
+@pytest.mark.medium
+async def test_a_key_that_goes_on_beyond_a_search_is_searched_again(new_shop):
+    """S35.3: each call that is saved leaves the next search more room."""
+    shop = new_shop(100)
+    await shop.queue.enqueue_all([shop.price.bind(number, str(number % 30)) for number in range(660)])
+
+    assert len(await shop.run()) <= 40
+
+
+@memory_only
+@pytest.mark.medium
+async def test_a_long_backlog_of_single_tasks_is_searched_once_in_a_while(new_shop, flaky):
+    """S35.3."""
+    shop = new_shop(100, queue={"storage": flaky})
+    await shop.queue.enqueue_all([shop.price.bind(number, str(number)) for number in range(800)])
+
+    assert len(await shop.run()) == 800
+    assert flaky.calls["get_ready_types"] < 40
+
+
+@memory_only
+async def test_a_cleanup_does_not_join_a_call_while_the_failed_work_goes_on(new_shop):
+    """S35.3, S4.10."""
+    shop = new_shop(2, queue={"max_concurrent_tasks": 2})
+    began, may_fail = asyncio.Event(), asyncio.Event()
+
+    @task
+    async def fail() -> int:
+        began.set()
+        await may_fail.wait()
+        raise OSError
+
+    @task
+    async def job() -> list[int]:
+        return [shop.other.bind(0).output, fail.bind().output]
+
+    @task
+    async def total() -> int:
+        return first.bind(job.bind().output).output
+
+    @task
+    async def first(numbers: list[int]) -> int:
+        return numbers[0]
+
+    for function in fail, job, total, first:
+        shop.queue.register(function)
+    shop.other_may_return.clear()
+    await shop.queue.enqueue(shop.price.bind(total.bind().output_or(1)))
+    await shop.queue.start()
+    await began.wait()
+    [urgent] = await shop.add([2], priority=9)
+    may_fail.set()
+    await shop.queue.wait(urgent)
+
+    shop.other_may_return.set()
+
+    assert await shop.run() == ["other", [2], [1]]
