@@ -268,3 +268,20 @@ async def test_a_drain_with_retries_ends_the_wait_beside_a_task_that_waits_for_a
     await shop.queue.drain(retries=True)
 
     assert shop.calls == [[1], "other", [2]]
+
+
+@memory_only
+async def test_a_function_that_was_replaced_gets_no_further_items(new_shop, flaky):
+    """S35.3."""
+    # With a gate, only the attempt asks the cache.
+    options = {"storage": flaky, "gates": {"net": ManualGate()}}
+    shop = new_shop(3, cache_by=lambda numbers: numbers, requires={"net"}, queue=options)
+    await shop.add(range(3))
+    look_up = flaky.gate("get_entries")
+    await shop.queue.start()
+    await look_up.reached()
+
+    shop.queue.register(task(batched(3)(lambda numbers: None), type="price"), replace=True)
+    look_up.release()
+
+    assert await shop.run() == [[0]]

@@ -200,9 +200,12 @@ async def test_many_calls_of_one_item_get_one_warning_with_the_cause(new_shop, c
 
 
 @memory_only
-async def test_two_models_or_many_limit_keys_get_no_warning(new_shop, caplog):
+async def test_two_models_or_many_keys_of_a_rate_get_no_warning(new_shop, caplog):
     """S35.3."""
-    shop = new_shop(9, max_concurrent=1, limit_by=lambda numbers: numbers // 100)
+    shop = new_shop(9)
+    shop.queue.add_rate_limit(
+        "api", RateLimit(999, per=1), types=[shop.price], key_of=lambda one: one.numbers // 100
+    )
     for number in range(30):
         await shop.queue.enqueue_all([shop.price.bind(number, model) for model in "ab"])
         await shop.run()
@@ -339,9 +342,9 @@ async def test_a_task_does_not_join_a_call_beside_an_earlier_one_with_its_key(ne
 async def test_a_key_that_goes_on_beyond_a_search_is_searched_again(new_shop):
     """S35.3: each call that is saved leaves the next search more room."""
     shop = new_shop(100)
-    await shop.queue.enqueue_all([shop.price.bind(number, str(number % 30)) for number in range(660)])
+    await shop.queue.enqueue_all([shop.price.bind(number, str(number % 30)) for number in range(900)])
 
-    assert len(await shop.run()) <= 40
+    assert len(await shop.run()) <= 50
 
 
 @memory_only
