@@ -13,6 +13,7 @@ from durable_queue.queue import engine_of
 from durable_queue.testing import crash
 from tests.engine.common import atomic_only, begin_stop, memory_only, statuses
 from tests.engine.fault_support import RefusingMemory, ends_of, starts_of, time_goes_on
+from tests.helpers.platforms import not_on_windows
 from tests.helpers.settling import settle
 from tests.helpers.waiting import eventually
 
@@ -268,6 +269,7 @@ async def test_a_call_goes_on_without_further_items_if_their_search_fails(new_sh
 
 @memory_only
 @pytest.mark.medium
+@not_on_windows("it does not count the subprocesses that have ended")
 @pytest.mark.parametrize("has_subprocess", [True, False])
 async def test_ctrl_c_spoils_the_results_of_all_items_if_a_subprocess_has_ended(make_queue, has_subprocess):
     """S35.1, S7.10."""
