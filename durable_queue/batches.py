@@ -6,7 +6,7 @@ see only that one. A queue calls the function of the list instead, for the tasks
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from functools import partial, wraps
 from inspect import Signature
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeAlias, TypeVar, get_origin, overload
@@ -177,8 +177,8 @@ class _DirectCall:
         if len(args) <= position:
             raise TypeError("a batched function is called with one item, by position")
         self._item = args[position]
-        if type(self._item) is list:
-            _check_item(function, list(signature_of(function).parameters)[position], self._item)
+        if isinstance(self._item, Collection) and not isinstance(self._item, str):
+            _check_collection(function, list(signature_of(function).parameters)[position], self._item)
         self._given = [self._item]
         self.args = (*args[:position], self._given, *args[position + 1 :])
 
@@ -214,6 +214,19 @@ def _check_item(function: Callable[..., Any], parameter: str, item: object) -> N
             f"{name} is batched, so bind one item, {way_out}. If each item is a list, annotate the parameter as "
             f"{parameter}: list[list[...]]"
         )
+
+
+def _check_collection(function: Callable[..., Any], parameter: str, item: Collection[object]) -> None:
+    """Check the item of a direct call, which no enqueue does. A tuple or an array may stand for the list too."""
+    _check_item(function, parameter, item)
+    try:
+        takes_scalars = element_type(_annotation_of(function, parameter)) in (str, int, float)
+    except TypeError:
+        # A direct call needs no annotations that can be resolved.
+        return
+    if takes_scalars:
+        name = getattr(function, "__name__", "function")
+        raise TypeError(f"{name} is batched, so call it with one item, not with a {type(item).__name__}")
 
 
 def _is_output_of_list(output: Output) -> bool:

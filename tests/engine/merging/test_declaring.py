@@ -96,6 +96,14 @@ async def test_advice_on_annotations_names_the_list(make_queue, caplog):
     assert "which has -> list[int]" in caplog.text
 
 
+@pytest.mark.parametrize("texts", [("a", "b"), {"a", "b"}, {"a": 1}.keys()])
+def test_a_direct_call_refuses_any_collection_in_the_place_of_a_text(texts):
+    """S35.1: no enqueue checks its item."""
+    with pytest.raises(TypeError, match="call it with one item"):
+        lengths(texts)
+    assert annotated(list[tuple[str, str]], Any)(("a", "b")) == ("a", "b")
+
+
 def test_the_item_has_no_keyword():
     """S35.1."""
     with pytest.raises(TypeError, match="bind one item as the first argument"):
