@@ -1218,6 +1218,9 @@ class Oracle:
         if not last_runs.isdisjoint(went_ahead):
             # S7.18: the task whose claim has failed now has to wait for the one that has passed it.
             overlooked |= last_runs.difference(went_ahead)
+        # S6.1: a cancel gives the dependents their verdicts at once, while the handlers that it stops still run.
+        while any(self.items[one].is_forced for one in self.running) and self._judge(self.items):
+            pass
         for task_id in self.running:
             if self.items[task_id].is_forced:
                 self._end(self.items[task_id], "cancelled", "CancelledError")

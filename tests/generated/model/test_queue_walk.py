@@ -275,3 +275,21 @@ def test_an_input_that_was_stored_for_a_spawned_task_is_replayed_after_a_newer_c
     ]
 
     tell_stories([0], draw=lambda number, length: events)
+
+
+def test_a_task_outlasts_a_handler_that_the_same_cancel_stops_by_force():
+    """S6.1, S23.4: the cancel decides the task at once, and the handler ends only afterwards."""
+    inputs = [Node(name=name, type="function") for name in ("parent", "sibling")]
+    call = Node(name="call", type="function", deduplication_key="d1", inputs=(Use("parent"), Use("sibling")))
+    child = Growth([Node(name="child", type="function")], asked=(), returned=(Use("child"),))
+    events = [
+        Event("enqueue", growth=Growth([call, *inputs], ("call",))),
+        Event("return", growth=child),
+        Event("force"),
+        # The retry brings the child back, so the call still waits for it when the sibling has ended.
+        Event("retry"),
+        Event("return"),
+    ]
+
+    # This number gives the queue two slots, and the walk all three storages.
+    tell_stories([10], draw=lambda number, length: events)
