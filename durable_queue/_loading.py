@@ -57,6 +57,7 @@ def _imports() -> Iterator[None]:
 
     yield
     import durable_queue._engine.consumer
+    import durable_queue._engine.limits.pauses
     import durable_queue._engine.loop.lanes
     import durable_queue._engine.merging.attempt
     import durable_queue._engine.merging.search

@@ -1,4 +1,4 @@
-"""The storage of a queue that was given a path or an address."""
+"""Chooses one of our adapters: for a queue that was given a path or an address, and for a look that writes nothing."""
 
 # ruff: noqa: PLC0415 - a program loads only the driver that it uses
 
@@ -6,10 +6,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from typing import TYPE_CHECKING, TypeGuard
 
 if TYPE_CHECKING:
     from durable_queue.postgres import PostgresQueueStorage
+    from durable_queue.storage import QueueStorage
     from durable_queue_sqlite import SqliteQueueStorage
 
 
@@ -34,6 +36,27 @@ def storage_at(place: object) -> SqliteQueueStorage | PostgresQueueStorage:
     from durable_queue_sqlite import SqliteQueueStorage
 
     return SqliteQueueStorage(os.fsdecode(place))
+
+
+async def reader_of(storage: QueueStorage) -> QueueStorage | None:
+    """Return what reads a storage without creating or migrating anything; None if it has no queue yet.
+
+    The adapter of an application has no such form, and is returned as it is.
+    """
+    from durable_queue.storage import ForwardingStorage
+    from durable_queue_sqlite import SqliteQueueStorage, read_only
+
+    while isinstance(storage, ForwardingStorage):
+        storage = storage.inner
+    if isinstance(storage, SqliteQueueStorage):
+        return read_only.reader_of(storage)
+    # The driver is an extra. If the package has not been imported, the storage is of another kind.
+    if "durable_queue.postgres" in sys.modules:
+        from durable_queue.postgres import PostgresQueueStorage, _reading
+
+        if isinstance(storage, PostgresQueueStorage):
+            return await _reading.reader_of(storage)
+    return storage
 
 
 class OwnStorage:

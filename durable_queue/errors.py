@@ -6,7 +6,9 @@ No message contains a payload, a result, a key or a group. The one exception is 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
+from datetime import UTC, timedelta
 from typing import TYPE_CHECKING, Literal, TypeAlias
 
 if TYPE_CHECKING:
@@ -30,6 +32,7 @@ __all__ = [
     "QueueInUseError",
     "QueueStateError",
     "RecordLockedError",
+    "RetryAfter",
     "SchemaTooNewError",
     "StorageClosedError",
     "StorageError",
@@ -278,6 +281,68 @@ class DependencyFailedError(DurableQueueError):
 
 class TaskCancelledError(DurableQueueError):
     """The task was cancelled on request. A task may also raise this error to cancel itself."""
+
+
+class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
+    """Raise this in a task when a server asks for a pause, as with the status 429.
+
+    No call of the function starts until the pause has ended. With `limit_by`, only the calls of the same key wait.
+    The attempt fails and uses up a retry, so the function needs `retries`. `retry_if` and `retry_delay` are not asked.
+
+    Args:
+        seconds: a number, a timedelta, or the text of a ``Retry-After`` header, which may be an HTTP date. The pause is
+            the wait of the retry policy if this is None, or a text that is unreadable or asks for no wait.
+
+    Attributes:
+        seconds: the length of the pause; None if it was given as a date, or is left to the policy.
+        timestamp: the POSIX time of that date; otherwise None.
+
+    Raises:
+        TypeError: `seconds` is of another type.
+    """
+
+    # Both are numbers, because only JSON values reach the consumer with the report of a hand-off.
+    seconds: float | None = None
+    timestamp: float | None = None
+
+    def __init__(self, seconds: float | timedelta | str | None = None) -> None:
+        if isinstance(seconds, str):
+            self.seconds = _seconds_in(seconds)
+            self.timestamp = _timestamp_in(seconds) if self.seconds is None else None
+        elif isinstance(seconds, timedelta):
+            self.seconds = max(0.0, seconds.total_seconds())
+        elif hasattr(seconds, "__float__") and seconds is not None:
+            self.seconds = None if math.isnan(seconds) else max(0.0, float(seconds))
+        elif seconds is not None:
+            raise TypeError(
+                "RetryAfter takes a number of seconds, a timedelta or the text of the header, "
+                f"not {type(seconds).__name__}"
+            )
+        super().__init__(self.seconds)
+
+    def __str__(self) -> str:
+        return "the server has asked for a pause" + (
+            "" if self.seconds is None else f" of {self.seconds:g} s"
+        )
+
+
+def _seconds_in(header: str) -> float | None:
+    try:
+        seconds = float(header)
+    except ValueError:
+        return None
+    # A server that rounds down says 0 during its last second. Without a wait, that second would use up all retries.
+    return seconds if 0 < seconds < math.inf else None
+
+
+def _timestamp_in(header: str) -> float | None:
+    from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import
+
+    try:
+        date = parsedate_to_datetime(header)
+    except (OverflowError, ValueError):
+        return None
+    return date.replace(tzinfo=date.tzinfo or UTC).timestamp()
 
 
 class TaskInterruptedError(DurableQueueError):

@@ -80,6 +80,7 @@ class ExplanationReason:
         is_overdue: for `RUNNING` whether the task's thread goes on although its timeout passed some seconds ago. For
             `SLOTS` whether such threads have all the slots.
         closed_by: for `GATE` the id of an unfinished task that has closed the gate five times or more, or None.
+        is_pause: for `RATE` whether it is the pause after a `RetryAfter`, and no rate limit.
     """
 
     kind: ReasonKind
@@ -98,6 +99,7 @@ class ExplanationReason:
     is_for_standby: bool = False
     is_overdue: bool = False
     closed_by: str | None = None
+    is_pause: bool = False
 
     __getstate__ = state_of
     __setstate__ = unpickle

@@ -49,6 +49,7 @@ class Failed:
         interruption: if a signal may have caused the failure, the rule by which the task runs again.
         is_refused: whether `retry_if` has refused a retry.
         is_unmatched: whether the type has `defer_on`, and that has not matched the handler's error.
+        retry_at: the end of the pause that `RetryAfter` has asked for, which takes the place of `delay`; or None.
     """
 
     failure: TaskFailure
@@ -59,6 +60,7 @@ class Failed:
     interruption: Interrupted | None = None
     is_refused: bool = attrs.field(default=False, eq=False)
     is_unmatched: bool = attrs.field(default=False, eq=False)
+    retry_at: datetime | None = None
 
     __getstate__ = state_of
     __setstate__ = unpickle

@@ -109,6 +109,16 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
         _refuse(self.path)
 
 
+def reader_of(storage: SqliteQueueStorage) -> ReadOnlySqliteStorage | None:
+    """Return a storage that reads the file of another one; None if that has no queue yet.
+
+    Raises:
+        StorageError: the other storage could not be opened.
+    """
+    has_queue = opening.has_queue(storage.path, storage._shared)  # noqa: SLF001 - of the base class
+    return ReadOnlySqliteStorage(storage.path) if has_queue else None
+
+
 class _ReadOnlySession(Session):
     is_live = is_outdated = False
 

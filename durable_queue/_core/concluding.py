@@ -106,6 +106,9 @@ def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: floa
         return _requeue(transitions.count_interruption(task), at, outcome.failure, None)
     if not outcome.may_retry or task.attempts >= task.retry_policy.max_attempts:
         return transitions.fail(task, outcome.failure, at)
+    if outcome.retry_at is not None:
+        # Not counted from this write, so that the task is due when its pause ends and keeps its place in the order.
+        return transitions.schedule_retry(task, outcome.failure, max(at, outcome.retry_at), at)
     delay = outcome.delay
     if delay is None:
         delay = task.retry_policy.delay_after(task.attempts, lambda: jitter)

@@ -405,6 +405,11 @@ NO_RETRIES = Notice(
     "add retries= or retry_policy=",
 )
 
+PAUSE_WITHOUT_RETRIES = Notice(
+    "pause without retries",
+    "a task of {} has raised RetryAfter and has no retries, so it has failed; add retries= or retry_policy=",
+)
+
 OUTLASTS_TIMEOUT = Notice(
     "outlasts timeout",
     "a task of {} goes on after its timeout and keeps its slot, because a thread cannot be stopped from outside; "

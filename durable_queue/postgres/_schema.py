@@ -83,6 +83,12 @@ async def prepare(connection: Connection, address: Address, *, may_migrate: bool
     await connection.use(lambda link: _prepare(link, address, may_migrate=may_migrate))
 
 
+async def has_queue(connection: Connection, address: Address) -> bool:
+    """Return whether the schema has a queue of any version."""
+    found = await connection.use(lambda link: _look(link, address))
+    return found.version > 0 and not found.lacks_rows
+
+
 async def _prepare(link: Link, address: Address, *, may_migrate: bool) -> None:
     found = await _look(link, address)
     if may_migrate and (found.version < VERSION or (found.version == VERSION and found.lacks_rows)):

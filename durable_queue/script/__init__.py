@@ -3,6 +3,7 @@
 The code begins in `_session`, which has the steps of one call. `_resuming` decides what becomes of an unfinished run,
 with what `_edits` has found. `_carrying` keeps what a new beginning must not lose of that run. `_waiting` waits for the
 tasks. `_progress`, `_bar` and `_messages` have what the user sees. `_lists` makes a root for a list of calls.
+`_streaks` decides when a run gives up. `_planning` has `plan`.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any, TypeVar, overload
 import durable_queue
 from durable_queue.calls import Call
 
-__all__ = ["run"]
+__all__ = ["plan", "run"]
 
 T = TypeVar("T")
 
@@ -27,6 +28,7 @@ def run(
     *,
     tasks: Iterable[object] | ModuleType | None = None,
     fresh: bool = False,
+    give_up_after: float | None = None,
     progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
     **options: Any,
 ) -> T: ...
@@ -37,6 +39,7 @@ def run(
     *,
     tasks: Iterable[object] | ModuleType | None = None,
     fresh: bool = False,
+    give_up_after: float | None = None,
     progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
     **options: Any,
 ) -> list[T]: ...
@@ -47,6 +50,7 @@ def run(
     *,
     tasks: Iterable[object] | ModuleType | None = None,
     fresh: bool = False,
+    give_up_after: float | None = None,
     progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
     **options: Any,
 ) -> list[T]: ...
@@ -56,6 +60,7 @@ def run(
     *,
     tasks: Iterable[object] | ModuleType | None = None,
     fresh: bool = False,
+    give_up_after: float | None = None,
     progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
     **options: Any,
 ) -> Any:
@@ -73,6 +78,10 @@ def run(
         tasks: all task functions, or a module that has them. By default they are those in the module of each call's
             function.
         fresh: whether to begin anew even if the last run is unfinished. The cache is kept.
+        give_up_after: the run stops early once this many calls of one function have failed in a row, after their
+            retries. The running calls finish, and the others stay stored. A hit in the cache does not end such a
+            streak, and a batch counts as one call. By default the run stops only if the results of ten calls of a
+            function cannot be stored, and the function has no stored result. With ``math.inf`` it never stops early.
         progress: by default a bar is drawn on a terminal and in a notebook. True always draws it, and False never does.
             If you pass a function, no bar is drawn. The function gets the number of tasks in each status whenever a
             number has changed, and is called in the thread that called `run`.
@@ -80,7 +89,8 @@ def run(
             `retention`, `standby` and `start`.
 
     Raises:
-        TaskFailedError: a call has failed, or a task that it has spawned. All other work is done first.
+        TaskFailedError: a call has failed, or a task that it has spawned. All other work is done first, unless
+            the run gives up. Then it also raises this error for calls with `output_or`.
         QueueStateError: the storage has an unfinished run of another call, or the tasks of an application. Or the run
             waits for something that cannot happen, or needs outputs that were deleted. Or, under a fake clock, a task
             with endless retries has failed 5,000 times.
@@ -93,4 +103,48 @@ def run(
     from durable_queue.script._session import run_to_end  # noqa: PLC0415
 
     with without_our_frames:
-        return run_to_end(call, storage, tasks=tasks, fresh=fresh, progress=progress, options=options)
+        return run_to_end(
+            call,
+            storage,
+            tasks=tasks,
+            fresh=fresh,
+            give_up_after=give_up_after,
+            progress=progress,
+            options=options,
+        )
+
+
+def plan(
+    call: Call[Any] | Sequence[Any],
+    storage: str | os.PathLike[str] | durable_queue.QueueStorage,
+    *,
+    tasks: Iterable[object] | ModuleType | None = None,
+    fresh: bool = False,
+    give_up_after: float | None = None,
+    progress: Callable[[dict[durable_queue.TaskStatus, int]], object] | bool | None = None,
+    **options: Any,
+) -> durable_queue.RunPlan:
+    """Return what `run` would do with the same arguments, by function. Print it to see how many calls would run.
+
+    No task function is called, so the calls that a function makes when it runs are not counted. Nothing is written or
+    created, and another process may be running the script meanwhile. Only an adapter of your own is opened as `run`
+    would open it.
+
+    Raises:
+        QueueStateError: `run` would refuse the call, for example because the storage has an unfinished run of another.
+        StorageError: the storage cannot be read, or an older release has made its PostgreSQL schema.
+        EncryptionError: the storage needs a key that was not given.
+    """
+    from durable_queue._util.frames import without_our_frames  # noqa: PLC0415 - as in `run`
+    from durable_queue.script._planning import plan_of  # noqa: PLC0415
+
+    with without_our_frames:
+        return plan_of(
+            call,
+            storage,
+            tasks=tasks,
+            fresh=fresh,
+            give_up_after=give_up_after,
+            progress=progress,
+            options=options,
+        )

@@ -37,40 +37,51 @@ class Ending:
         self.queue = queue
         self.messages = messages
         self.not_taken_up = not_taken_up
+        # Only the user sees a terminal. An exception and a pipe may travel into logs and reports.
+        self._shows_data = is_on_terminal() and not messages.is_confidential
 
     def report(self) -> None:
         """List the failures, and raise unless the root and all spawned tasks have completed."""
         run = self.run
-        # Only the user sees a terminal. An exception and a pipe may travel into logs and reports.
-        with_data = is_on_terminal() and not self.messages.is_confidential
         if tolerated := run.tolerated_failures():
             heading = f"The run has gone on without {describe_count(len(tolerated), 'task')}:"
             listing = FailureList(heading, tolerated, run, self.messages)
-            say("\n".join([listing.text(with_data=with_data), *listing.hints()]))
+            say("\n".join([listing.text(with_data=self._shows_data), *listing.hints()]))
         unfinished = [self._shown_for(task) for task in run.tops if task.status is not TaskStatus.COMPLETED]
         if not unfinished:
             if repeated := self._uncached_successes_beside(tolerated):
                 say(next_run_repeats(repeated))
             return
         failures = [task for task in run.fatal_failures() if task.type != LIST]
-        unsafe = list(filter(run.needs_manual_retry, failures))
+        needs_manual_retry = any(map(run.needs_manual_retry, failures))
         active = next((task for task in unfinished if task.status in ACTIVE_STATUSES), None)
         error = (
-            self._stuck(active) if active else self._failed(unfinished[0], needs_manual_retry=bool(unsafe))
+            self._stuck(active)
+            if active
+            else self._failed(unfinished[0], advice(needs_manual_retry=needs_manual_retry))
         )
+        raise self._with_list(error, failures)
+
+    def given_up(self, last_failure: StoredTask, way_out: str) -> Exception:
+        """Return the error of a run that has stopped early."""
+        failures = [*self.run.fatal_failures(), *self.run.tolerated_failures()]
+        return self._with_list(self._failed(last_failure, way_out), failures)
+
+    def _with_list(self, error: Exception, failures: Sequence[StoredTask]) -> Exception:
+        run = self.run
         if failures:
             count = f"{len(failures):,} of {describe_count(run.total, 'task')} failed"
             listing = FailureList(f"{count}:", failures, run, self.messages)
-            if with_data:
+            if self._shows_data:
                 say(listing.text(with_data=True))
                 error.add_note(f"{count}; run has listed the failures on the terminal, above this error.")
             else:
                 error.add_note(listing.text(with_data=False))
             for hint in listing.hints():
                 error.add_note(hint)
-        if unsafe:
+        if unsafe := list(filter(run.needs_manual_retry, failures)):
             error.add_note(self.messages.manual_retry(unsafe))
-        raise error
+        return error
 
     def _shown_for(self, top: StoredTask) -> StoredTask:
         """Return the task that an error names: in place of a hidden root, the first item that keeps it back."""
@@ -94,12 +105,12 @@ class Ending:
             error.add_note(line)
         return self.messages.with_gone_functions(error, self.run)
 
-    def _failed(self, top: StoredTask, *, needs_manual_retry: bool) -> Exception:
+    def _failed(self, top: StoredTask, way_out: str) -> Exception:
         try:
             self.queue.result(top.id, timeout=0)
         except TaskFailedError as error:
             # An ignored fix comes first, because the user believes that the cause is gone.
-            sentences = [*self.not_taken_up, advice(needs_manual_retry=needs_manual_retry)]
+            sentences = [*self.not_taken_up, way_out]
             error._advice = " ".join(sentences)  # noqa: SLF001 - a script has no queue whose `retry` it could call
             return error
         return QueueStateError(f"task {top.id!r} was retried while the run was ending; run the script again")

@@ -60,7 +60,7 @@ class FailureList:
             lines.append(visible(f"  {describe_count(len(tasks), 'call')} of {function} {how}:"))
             for task in tasks[:MOST_EXAMPLES]:
                 call = describe(task, self.run)
-                lines.append(f"    {call}, task {short_id(task.id)}{_first_line(task) if with_data else ''}")
+                lines.append(f"    {call}, task {short_id(task.id)}{first_line(task) if with_data else ''}")
             if tasks[MOST_EXAMPLES:]:
                 lines.append(f"    and {len(tasks) - MOST_EXAMPLES:,} more")
         if others := sum(map(len, list(groups.values())[MOST_GROUPS:])):
@@ -96,6 +96,7 @@ def _how(task: StoredTask) -> str:
     return "cancelled" if failure is None or is_cancelled else f"with {failure.error_type}"
 
 
-def _first_line(task: StoredTask) -> str:
+def first_line(task: StoredTask) -> str:
+    """Return a colon and the first line of a task's error, shortened; nothing if the error has no text."""
     line = task.last_failure.error.strip().partition("\n")[0] if task.last_failure else ""
     return line and f": {visible(cut(line, _WIDTH_OF_ERROR))}"

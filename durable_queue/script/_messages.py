@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import PurePath
 
@@ -176,12 +176,14 @@ class Messages:
         registry: reads the arguments of tasks.
         file: what stands for the storage in a command.
         is_confidential: whether the queue encrypts, so that no argument is shown.
+        say: writes a line about the preparation of the run.
     """
 
     def __init__(self, registry: Registry, file: str, *, is_confidential: bool) -> None:
         self.registry = registry
         self.file = file
         self.is_confidential = is_confidential
+        self.say: Callable[[str], None] = say
 
     def foreign_storage(self, task: StoredTask) -> QueueStateError:
         """Return the error for a storage with a task that is not of a run."""

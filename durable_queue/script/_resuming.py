@@ -23,7 +23,7 @@ from durable_queue.script._edits.changes import Edits
 from durable_queue.script._edits.program import Program
 from durable_queue.script._internals import Internals
 from durable_queue.script._marks import Identity, identity_in
-from durable_queue.script._messages import Messages, say
+from durable_queue.script._messages import Messages
 from durable_queue.script._record import Record, record_in
 from durable_queue.script._stored_run import StoredRun, has_finished
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -73,7 +73,7 @@ class Resuming:
             return None
         edits = Edits(self.run, self.root, self.program, self._record, self.messages)
         if harm is None and (reason := edits.reason_to_begin_anew()):
-            say(messages.beginning_anew(reason))
+            self.messages.say(messages.beginning_anew(reason))
             return None
         not_taken_up = edits.not_taken_up(harm, self._cache) if harm else ()
         return GoingOn(self.run, self.root, self._record, not_taken_up)

@@ -8,18 +8,17 @@ returned. A crash between two of them therefore leaves a whole run or none.
 
 from __future__ import annotations
 
-import inspect
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, ValuesView
+import math
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._operator.display import visible
-from durable_queue._util.checks import check_keywords, check_kind
-from durable_queue.calls import Call, Output, declaration_of
+from durable_queue.calls import Call
 from durable_queue.errors import (
     QueueClosedError,
     QueueInUseError,
@@ -29,6 +28,7 @@ from durable_queue.errors import (
 )
 from durable_queue.script import _marks as marks
 from durable_queue.script import _messages as messages
+from durable_queue.script._arguments import checked_storage
 from durable_queue.script._edits.program import Program
 from durable_queue.script._edits.recording import Recorder
 from durable_queue.script._ending import Ending, explanation_of
@@ -37,20 +37,15 @@ from durable_queue.script._internals import Internals, ScriptQueue
 from durable_queue.script._messages import Messages, say
 from durable_queue.script._progress import Progress, Tick, showing
 from durable_queue.script._record import Record, with_cache_by_in
-from durable_queue.script._storages import storage_for
 from durable_queue.script._stored_run import StoredRun, has_finished
+from durable_queue.script._streaks import Streaks
 from durable_queue.script._waiting import Waiting
 from durable_queue.tasks import StoredTask, TaskStatus
 
 if TYPE_CHECKING:
+    from durable_queue._engine.caching.cache import Foreseen
     from durable_queue.script._lists import CallList
     from durable_queue.script._resuming import GoingOn
-
-_REFUSED_OPTIONS = {
-    "retention": "it deletes the tasks of the last run itself",
-    "start": "it starts the queue itself",
-    "standby": "a storage holds one run at a time",
-}
 
 _FIRST_TASKS = 20
 """How many tasks are looked at before the queue is started, which would recover the tasks of an application."""
@@ -65,15 +60,16 @@ def run_to_end(
     *,
     tasks: Iterable[object] | ModuleType | None,
     fresh: bool,
+    give_up_after: float | None,
     progress: Progress,
     options: Mapping[str, Any],
 ) -> Any:
     """Do what `run` promises."""
-    _check_call(call)
-    _check_options(fresh, progress, options)
-    opened, file = storage_for(storage, [call] if isinstance(call, Call) else call)
+    opened, file = checked_storage(
+        call, storage, fresh=fresh, give_up_after=give_up_after, progress=progress, options=options
+    )
     queue = ScriptQueue(opened, tasks=() if tasks is None else tasks, **options)
-    session = Session(queue, file, options)
+    session = Session(queue, file, options, give_up_after)
     try:
         return session.run(call, finds_functions=tasks is None, fresh=fresh, progress=progress)
     except QueueClosedError as error:
@@ -90,53 +86,32 @@ def run_to_end(
         queue.close(grace=options.get("stop_grace"))
 
 
-def _check_call(call: object) -> None:
-    if isinstance(call, list | tuple):
-        for index, item in enumerate(call):
-            if not isinstance(item, Call | Output):
-                raise TypeError(
-                    f"run takes a list of calls or outputs, but the item at index {index} is of type "
-                    f"{type(item).__name__}; write run([function.bind(...), ...], ...)"
-                )
-        return
-    if isinstance(call, Iterator | set | ValuesView):
-        raise TypeError(f"run takes a call or a list, not {type(call).__name__}; write run(list(...), ...)")
-    if isinstance(call, Output):
-        raise TypeError(
-            "run takes a call, not an output; write run(function.bind(...), ...), with .bind and without .output"
-        )
-    if not isinstance(call, Call):
-        name = getattr(call, "__name__", "function")
-        advice = "" if declaration_of(call) else ", with @task above the function"
-        raise TypeError(
-            f"run takes a call, not {type(call).__name__}; write run({name}.bind(...), ...){advice}"
-        )
-    if call.enqueue_options.get("key") is not None:
-        raise TypeError("a run is known by its function and arguments; leave out the key")
+class _Prepared(NamedTuple):
+    """A run whose tasks are stored and ready to start; `going_on` is None if it has begun anew."""
 
-
-def _check_options(fresh: object, progress: object, options: Mapping[str, Any]) -> None:
-    check_kind(fresh, bool, "fresh", "a bool")
-    if not (progress is None or isinstance(progress, bool) or callable(progress)):
-        raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
-    for name, reason in _REFUSED_OPTIONS.items():
-        if options.get(name) is not None and options[name] is not False:
-            raise TypeError(f"run takes no {name}, because {reason}")
-    if given := options.keys() - _REFUSED_OPTIONS.keys():
-        of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
-        check_keywords(given, {"fresh", "progress", *of_queue}, "run")
+    root_id: str
+    record: Record
+    program: Program
+    going_on: GoingOn | None = None
 
 
 class Session:
-    """One call of `run`.
+    """One call of `run` or `plan`.
 
     Args:
         queue: made for it, and not started.
         file: what stands for the storage in a command.
         options: those that the queue was made with.
+        give_up_after: the argument of `run`.
     """
 
-    def __init__(self, queue: ScriptQueue, file: str, options: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        queue: ScriptQueue,
+        file: str,
+        options: Mapping[str, Any],
+        give_up_after: float | None = math.inf,
+    ) -> None:
         self._internals = Internals(queue)
         self._registry, self._clock = self._internals.registry, self._internals.clock
         self._registry.leave_to_others(marks.why_foreign)
@@ -146,6 +121,9 @@ class Session:
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
         self._waiting = Waiting(queue, self._internals, self._messages)
+        self._streaks = Streaks(give_up_after, self._internals.hold_back_all)
+        if give_up_after != math.inf:
+            self._internals.call_after_attempts(self._streaks.note_outcome)
         self._has_explained_wait = False
         self._list: CallList | None = None
 
@@ -156,11 +134,48 @@ class Session:
         if not (given or fresh):
             # An empty list names no functions, so nothing could tell whether the last run is safe to replace.
             return []
+        prepared = self._prepare(given, self._start, finds_functions=finds_functions, fresh=fresh)
+        try:
+            if prepared.going_on is not None:
+                return self._go_on(prepared.going_on, prepared.program, progress)
+            return self._finish(prepared.root_id, prepared.record, prepared.program, progress)
+        except TaskFailedError as error:
+            from durable_queue.script._cause import add_cause
+
+            add_cause(error, self._messages)
+            raise
+
+    def rehearse(
+        self, given: Call[Any] | Sequence[Any], *, finds_functions: bool, fresh: bool
+    ) -> Sequence[str]:
+        """Prepare the storage as `run` does, in silence. Return the sentences about changes that would be ignored."""
+        self._messages.say = lambda _: None
+        start = self._internals.recover_without_start
+        going_on = self._prepare(given, start, finds_functions=finds_functions, fresh=fresh).going_on
+        return going_on.not_taken_up if going_on else ()
+
+    def foresee(self) -> list[tuple[StoredTask, Foreseen | None]]:
+        """Return each stored call with what it would find in the cache; None if that is not known yet."""
+        from durable_queue.script._foresight import foresee
+
+        tasks = {task.id: task for task in self._queue.get_tasks()}
+        found = self._queue.call(foresee(tasks, self._internals.cache.apart()))
+        return [(tasks[task_id], seen) for task_id, seen in found.items()]
+
+    def _prepare(
+        self,
+        given: Call[Any] | Sequence[Any],
+        start: Callable[[], None],
+        *,
+        finds_functions: bool,
+        fresh: bool,
+    ) -> _Prepared:
+        """Begin anew or reopen the last run, given the function that recovers the storage."""
         queue = self._queue
         # First, so that a call which cannot be stored leaves the last run as it is.
         call, identity = self._root_for(given, finds_functions=finds_functions)
         self._check_before_start()
-        self._start()
+        start()
         program = Program(self._registry)
         root_type = self._registry.of(call)
         if program.reads_key(root_type.name) and call.enqueue_options.get("idempotency_key") is None:
@@ -174,15 +189,18 @@ class Session:
 
             warn_of_renames(queue, self._registry, sorted(new), oldest[0])
         has_returned = self._has_last_run_returned(oldest)
+        if oldest and not has_returned and self._streaks.is_default:
+            self._streaks.note_earlier(queue.get_tasks(status=TaskStatus.FAILED))
         record = program.new_record()
         record.with_cache_by = sorted(known | new)
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
             if going_on := self._going_on(last, identity, program):
-                return self._go_on(going_on, program, call, progress)
+                self._reopen(going_on, program, call)
+                return _Prepared(going_on.root.id, going_on.record, program, going_on)
             from durable_queue.script._carrying import carried_from
 
             if (carried := carried_from(last, identity, self._messages)) is None:
-                _tell_of_lost_keys(last, program)
+                self._tell_of_lost_keys(last, program)
             elif carried.keys or carried.forgotten:
                 record.carried = carried
             # Its tasks may take much memory.
@@ -190,7 +208,7 @@ class Session:
         self._forget_last_run(identity, record, has_returned=has_returned)
         root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
         self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
-        return self._finish(root_id, record, program, progress)
+        return _Prepared(root_id, record, program)
 
     def _root_for(
         self, given: Call[Any] | Sequence[Any], *, finds_functions: bool
@@ -288,10 +306,10 @@ class Session:
             if marks.mark_of(task) is None:
                 raise self._messages.foreign_storage(task)
 
-    def _go_on(self, going_on: GoingOn, program: Program, call: Call[Any], progress: Progress) -> Any:
+    def _reopen(self, going_on: GoingOn, program: Program, call: Call[Any]) -> None:
         from durable_queue._core.reopening import reopen_together
 
-        last, root, not_taken_up = going_on.run, going_on.root, going_on.not_taken_up
+        last, root = going_on.run, going_on.root
         to_retry = [task.id for task in last.to_retry()]
         policies = program.new_policies(last.uncompleted(), going_on.record)
         finished = {task.id for task in last.tasks.values() if has_finished(task)}
@@ -305,6 +323,9 @@ class Session:
 
         self._internals.write(reopen)
         self._add_to_writes(recorder, going_on.record, last.tasks.values())
+
+    def _go_on(self, going_on: GoingOn, program: Program, progress: Progress) -> Any:
+        last, root, not_taken_up = going_on.run, going_on.root, going_on.not_taken_up
         completed = last.completed()
         for line in (*not_taken_up, messages.continuing(root, last)):
             say(line)
@@ -365,7 +386,10 @@ class Session:
             for line in lines_about(run, record.carried.forgotten, self._messages):
                 say(line)
         try:
-            Ending(run, self._queue, self._messages, not_taken_up).report()
+            ending = Ending(run, self._queue, self._messages, not_taken_up)
+            for task in self._streaks.fatal.values():
+                raise ending.given_up(task, self._streaks.advice())
+            ending.report()
         except (QueueStateError, TaskFailedError) as error:
             from durable_queue.script._keys import failed_with_kept_keys
 
@@ -373,12 +397,14 @@ class Session:
             for function in filter(program.reads_key, functions):
                 error.add_note(messages.key_was_kept(function))
             raise
-        _tell_of_lost_keys(run, program)
+        self._tell_of_lost_keys(run, program)
 
     def _work(self, tick: Tick) -> None:
         try:
             tick()
             self._waiting.until_idle(tick, self._explain_wait)
+            while self._streaks.fatal and not self._gives_up():
+                self._waiting.until_idle(tick, self._explain_wait)
         except KeyboardInterrupt:
             # Before any other call: the failures that the signal causes must not count against their tasks.
             self._internals.notice_ctrl_c()
@@ -392,17 +418,29 @@ class Session:
             raise
         tick()
 
+    def _gives_up(self) -> bool:
+        """Return whether a streak of failures ends the run, now that the running calls have ended."""
+        streaks, found = self._streaks, self.foresee()
+        with_results = {task.type for task, seen in found if has_finished(task) or (seen and seen.hit)}
+        has_calls_left = any(seen is None or seen.reason for _, seen in found)
+        for function in list(streaks.fatal):
+            if streaks.is_default and function in with_results:
+                self._internals.in_loop(partial(streaks.note_result, function))
+            elif not has_calls_left:
+                # A stop would save nothing, so the run ends as it would have without this rule.
+                self._internals.in_loop(partial(streaks.go_on, function))
+        return bool(streaks.fatal)
+
     def _explain_wait(self, task: StoredTask) -> None:
         """Say once why nothing runs, so that a long wait does not look like a hang."""
         if not self._has_explained_wait and task.hand_off_reference is None:
             self._has_explained_wait = True
             say(explanation_of(task, self._queue))
 
+    def _tell_of_lost_keys(self, run: StoredRun, program: Program) -> None:
+        """Name the functions that use their idempotency keys, if some of those keys end with a run."""
+        from durable_queue.script._keys import count_open_keys
 
-def _tell_of_lost_keys(run: StoredRun, program: Program) -> None:
-    """Name the functions that use their idempotency keys, if some of those keys end with a run."""
-    from durable_queue.script._keys import count_open_keys
-
-    for function, count in count_open_keys(run).items():
-        if program.reads_key(function):
-            say(messages.keys_are_given_up(function, count))
+        for function, count in count_open_keys(run).items():
+            if program.reads_key(function):
+                self._messages.say(messages.keys_are_given_up(function, count))

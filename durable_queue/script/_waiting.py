@@ -76,21 +76,30 @@ class Waiting:
 
     def _wait_a_moment(self, on_long_wait: Callable[[StoredTask], object]) -> bool:
         """Return whether the wait is over."""
+        internals = self._internals
         try:
-            left = self._internals.drain(within=HORIZON, timeout=TICK)
+            left = internals.drain(within=0 if internals.holds_back_all else HORIZON, timeout=TICK)
         except TimeoutError:
             return False
+        if internals.holds_back_all:
+            return self._have_calls_ended()
         if not (left.scheduled or left.handed_off):
             return True
         if (awaited := self._next_to_come()) is None:
             return self._is_drained()
-        if self._internals.is_in_simulation:
+        if internals.is_in_simulation:
             # One long wait, because the simulation has to see whether it can end.
-            self._queue.wait(awaited.id)
+            internals.wait_unless_held_back(awaited.id)
         elif not self._skip_time(awaited):
             on_long_wait(awaited)
             self._queue.call(asyncio.sleep(TICK))
         return False
+
+    def _have_calls_ended(self) -> bool:
+        """Whether no call is left on a cluster, for which `drain` does not wait."""
+        if has_calls := bool(self._internals.limiter.hand_offs):
+            self._queue.call(asyncio.sleep(TICK))
+        return not has_calls
 
     def _is_drained(self) -> bool:
         """Whether the queue is still idle; a task may have started or ended while the others were read."""

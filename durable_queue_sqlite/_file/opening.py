@@ -304,12 +304,20 @@ def _create(path: str) -> None:
             ) from error
 
 
-def _inspect(path: str, shared: bool | None) -> None:
-    """Refuse a damaged or foreign file without changing it."""
+def has_queue(path: str, shared: bool | None) -> bool:
+    """Return whether a path has a queue, and raise what `open_database` would refuse it for. Nothing is created."""
+    if path == MEMORY:
+        return False
+    _check_place(path)
+    return _inspect(path, shared) > 0
+
+
+def _inspect(path: str, shared: bool | None) -> int:
+    """Refuse a damaged or foreign file without changing it, and return its schema version; 0 without a queue."""
     while True:
         before = fingerprint(path)
         if before is None or before.size == 0:
-            return
+            return 0
         _roll_back(path, shared)
         was_in_use = is_in_use(path)
         try:
@@ -331,7 +339,7 @@ def _inspect(path: str, shared: bool | None) -> None:
             problem = "open failed" if kind == "full" else "this is not a database that can be opened"
             raise StorageError(f"{path}: {problem}: {text_of(error, kind)}", kind=kind) from error
         else:
-            return
+            return version
 
 
 def _roll_back(path: str, shared: bool | None) -> None:

@@ -60,7 +60,9 @@ PAGES = [
         "[Outputs and children](../../how-to/outputs-and-children.md) and [Long work](../../how-to/long-work.md). "
         "[Field types](../field-types.md) lists what an argument or a result may be.",
         {
-            "durable_queue": "task run batched TaskContext TaskFunction Call TaskId Middleware Task",
+            "durable_queue": """
+                task run plan RunPlan FunctionPlan batched TaskContext TaskFunction Call TaskId Middleware Task
+            """,
             "durable_queue.serialization": "make_converter task_type_name",
             "durable_queue.dask": "DaskRunner",
         },
@@ -140,8 +142,8 @@ PAGES = [
             "durable_queue": """
                 DurableQueueError TaskFailedError QueueStateError QueueClosedError QueueInUseError
                 TaskNotFoundError TaskAlreadyExistsError TaskStateError UnknownTaskTypeError DuplicateTaskTypeError
-                PayloadError DependencyCycleError TaskCancelledError DependencyFailedError TaskInterruptedError
-                TaskStoppedError TaskParkedError TaskExpiredError TaskTimeoutError EffectDoneError
+                PayloadError DependencyCycleError TaskCancelledError RetryAfter DependencyFailedError
+                TaskInterruptedError TaskStoppedError TaskParkedError TaskExpiredError TaskTimeoutError EffectDoneError
                 EncryptionError DecryptionError HandOffError HandOffExpiredError
                 StorageError CorruptRecordError SchemaTooNewError
             """,

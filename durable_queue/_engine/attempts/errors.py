@@ -9,16 +9,18 @@ import attrs
 from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
 from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.notices import NO_RETRIES, keeps_stored_retries
+from durable_queue._engine.notices import NO_RETRIES, PAUSE_WITHOUT_RETRIES, keeps_stored_retries
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue._util.json_text import JsonText
+from durable_queue.clock import MAX_WAIT, later
 from durable_queue.errors import (
     EffectDoneError,
     EncryptionError,
     FailureKind,
     PayloadError,
+    RetryAfter,
     TaskCancelledError,
     UnknownTaskTypeError,
 )
@@ -35,10 +37,15 @@ def handler_outcome(
     at: datetime,
     duration: timedelta | None,
 ) -> Outcome:
-    """Return the outcome of a handler's error, wherever it ran, and close the gates that `defer_on` names for it."""
+    """Return the outcome of a handler's error, wherever it ran.
+
+    This also closes the gates that `defer_on` names for the error, and begins the pause that `RetryAfter` asks for.
+    """
     if other := outcome_without_failure(task, error):
         return other
     original = original_of(error)
+    if ends_at := end_of_pause(task, original, at):
+        limiter.pause(task, ends_at)
     outcome: GateClosed | Failed
     if gates := task_type.gates_for(original):
         for gate in gates:
@@ -88,13 +95,15 @@ def failed_outcome(
     )
     delay, is_refused = None, False
     may_retry = may_retry and not cancels
-    if may_retry and task.retry_policy.max_attempts == 1 and task_type and task_type.lacks_retries:
-        task_type.notices.warn(NO_RETRIES)
+    retry_at = end_of_pause(task, error, at) if is_all(error, RetryAfter) else None
+    has_no_retries = may_retry and task.retry_policy.max_attempts == 1
+    if has_no_retries and task_type and (retry_at or task_type.lacks_retries):
+        task_type.notices.warn(PAUSE_WITHOUT_RETRIES if retry_at else NO_RETRIES)
     if task.attempts >= task.retry_policy.max_attempts:
         if may_retry and task_type is not None:
             _warn_of_stored_retries(task, task_type)
         may_retry = False
-    if may_retry and task_type is not None:
+    if may_retry and task_type is not None and retry_at is None:
         may_retry = task_type.may_retry(error)
         delay = task_type.delay_for(error) if may_retry else None
         # The Django backend refuses to retry a bad result, through a `retry_if` that the user has not written.
@@ -106,7 +115,24 @@ def failed_outcome(
         cancels=cancels,
         is_refused=is_refused,
         duration=duration,
+        retry_at=retry_at,
     )
+
+
+def end_of_pause(task: StoredTask, error: BaseException, at: datetime) -> datetime | None:
+    """Return when the longest pause ends that an error or its group asks for; None without a `RetryAfter`."""
+    waits = [_wait_for(task, leaf, at) for leaf in leaves_of(error) if isinstance(leaf, RetryAfter)]
+    return later(at, max(waits)) if waits else None
+
+
+def _wait_for(task: StoredTask, error: RetryAfter, at: datetime) -> timedelta:
+    seconds = error.seconds
+    # A date has only whole seconds, and the clocks may differ. So the server may still refuse after that date.
+    if error.timestamp is not None and error.timestamp > at.timestamp():
+        seconds = error.timestamp - at.timestamp()
+    if seconds is None:
+        return task.retry_policy.delay_after(max(1, task.attempts))
+    return timedelta(seconds=min(seconds, MAX_WAIT.total_seconds()))
 
 
 def _warn_of_stored_retries(task: StoredTask, task_type: TaskType) -> None:

@@ -14,6 +14,7 @@ import asyncio
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
+from copy import copy
 from functools import cache, partial
 from itertools import takewhile
 from typing import NamedTuple, TypeVar, cast
@@ -25,7 +26,7 @@ from durable_queue._caching.files import FileState, names_another_file, paths_in
 from durable_queue._caching.states import Reason
 from durable_queue._caching.watch import Watch, states_of_files_among
 from durable_queue._engine.caching import folders, sentences
-from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall
+from durable_queue._engine.caching.by_value import ByValue, IdentifiedCall, identify
 from durable_queue._engine.caching.calls import CachedCall, CachedFunctions
 from durable_queue._engine.caching.drift import Degree, Drift
 from durable_queue._engine.caching.equal_calls import AnyCall, Turns
@@ -42,7 +43,7 @@ from durable_queue._util.json_text import JsonText
 from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry
 from durable_queue.clock import QueueClock
-from durable_queue.errors import TaskNotFoundError
+from durable_queue.errors import PayloadError, TaskNotFoundError
 from durable_queue.outcomes import Completed, HandedOff, Outcome
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
@@ -74,6 +75,20 @@ class Comparison(NamedTuple):
 
     outdated: dict[str, Reason]
     without_entry: set[str]
+
+
+class Foreseen(NamedTuple):
+    """What the attempt of a task would find.
+
+    Attributes:
+        reason: why the task would run, as a clause; None if it would not.
+        hit: the outcome of a hit, or None.
+        entry: the name of the entry that equal calls share; None if the call is not cached.
+    """
+
+    reason: str | None = None
+    hit: Completed | None = None
+    entry: str | None = None
 
 
 class _Hit(NamedTuple):
@@ -409,6 +424,49 @@ class Cache:
                 self._reports.used(call, verdict)
                 await self._check_file_names([(call, verdict)])
         return found
+
+    # A call that does not run now
+
+    def apart(self) -> Cache:
+        """Return a cache for `foresee`. It takes the globals now, and this cache must take them at a call's turn."""
+        other = copy(self)
+        other.say = None
+        other.start()
+        return other
+
+    async def foresee(self, task: StoredTask, results: Results | None) -> Foreseen:
+        """Return what an attempt would find now, given the results that the task takes. No turn is taken."""
+        if (task_type := self._registry.types.get(task.type)) is None:
+            return Foreseen("the function is not registered, which would stop the run")
+        if not task_type.cache:
+            return Foreseen("the function has no cache")
+        try:
+            arguments = task_type.decode(task, results)
+            if task_type.cache_by is not None:
+                return await self._foresee_by_value(task, task_type, arguments, results)
+        except PayloadError as error:
+            return Foreseen(f"of an error that would fail the call: {error.reason}")
+        call = self._functions.call_of(task, task_type, arguments, results)
+        if _refusal_of(call) is not None:
+            return Foreseen("the function cannot be cached")
+        await self._read_entries([call])
+        self._reports.looked_up(call)
+        [found] = await self._find([call]) if call.results else [None]
+        if found is not None and (hit := self._outcome_of(call, found)):
+            return Foreseen(hit=hit, entry=call.name)
+        reason = Reason([names.RETURNS]) if found else await self._reason_for(call)
+        why = sentences.NO_RESULT if reason is None else sentences.have_changed(reason.names or ["a file"])
+        return Foreseen(why, entry=call.name)
+
+    async def _foresee_by_value(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> Foreseen:
+        if (call := identify(task, task_type, results)) is None:
+            return Foreseen("cache_by returns None")
+        hit = await self.by_value.look_up(call)
+        if hit is None and (earlier := await self.result_by_arguments(task, task_type, arguments, results)):
+            hit = self.by_value.outcome_of(task, earlier)
+        return Foreseen(None if hit else sentences.NO_RESULT, hit, call.name)
 
     # Shared by all of them
 

@@ -11,6 +11,8 @@ from durable_queue._engine.notices import JSON, Notice
 MOST_GLOBAL_PATHS = 100
 """How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
 
+NO_RESULT = "no result is stored"
+
 _MOST_NAMES = 3
 _KEEP_RESULTS = (
     ' To keep its results, use cache="arguments". Each later edit that matters then needs a higher version=.'

@@ -27,18 +27,8 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
         check_lock: raises if the queue has lost the consumer lock.
     """
 
-    async def recover_page(tx: Transaction, after: StoredTask | None) -> tuple[Page, list[TaskStatus]]:
-        recovered = await recover_batch(
-            tx,
-            after=after,
-            rule_for=parts.registry.interruption_of,
-            random_fraction=parts.settings.draw_jitter,
-            keep_failures=parts.settings.keep_failures,
-        )
-        if parts.services.cache.is_used:
-            # An effect marker may have completed a task.
-            for task in recovered[0].tasks:
-                await parts.services.cache.by_value.remember(tx, tx.records.get(task.id) or task)
+    async def recover_with_lock(tx: Transaction, after: StoredTask | None) -> tuple[Page, list[TaskStatus]]:
+        recovered = await recover_page(parts, tx, after)
         # Without the lock, the running tasks that were just read may be those of the next consumer.
         check_lock()
         return recovered
@@ -48,7 +38,7 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
     after = None
     parts.outages.clear()
     while True:
-        (tasks, after), became = await writer.submit(partial(recover_page, after=after))
+        (tasks, after), became = await writer.submit(partial(recover_with_lock, after=after))
         statuses.update(became)
         # Those that are handed off stay running, and this queue has to watch them.
         for task in tasks:
@@ -66,6 +56,24 @@ async def recover(parts: Parts, writer: Writer, check_lock: Callable[[], None]) 
         failed=statuses[TaskStatus.FAILED],
         cancelled=statuses[TaskStatus.CANCELLED],
     )
+
+
+async def recover_page(
+    parts: Parts, tx: Transaction, after: StoredTask | None
+) -> tuple[Page, list[TaskStatus]]:
+    """Put the recovery of the next running tasks into a transaction, and return what `recover_batch` does."""
+    recovered = await recover_batch(
+        tx,
+        after=after,
+        rule_for=parts.registry.interruption_of,
+        random_fraction=parts.settings.draw_jitter,
+        keep_failures=parts.settings.keep_failures,
+    )
+    if parts.services.cache.is_used:
+        # An effect marker may have completed a task.
+        for task in recovered[0].tasks:
+            await parts.services.cache.by_value.remember(tx, tx.records.get(task.id) or task)
+    return recovered
 
 
 async def _review_ordered(parts: Parts) -> None:

@@ -15,7 +15,7 @@ from durable_queue._core.dependencies import settle
 from durable_queue._core.operations import find_reported
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
-from durable_queue._engine.attempts.errors import failed_outcome, remarks_on_options
+from durable_queue._engine.attempts.errors import end_of_pause, failed_outcome, remarks_on_options
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.caching.cache import Cache
@@ -127,14 +127,15 @@ class HandOffs:
         task: StoredTask,
     ) -> Outcome:
         """Return the outcome of a reported error. `may_retry` and `delay` are None unless the reporter knew them."""
-        outcome = failed_outcome(
-            task, self._parts.registry.types.get(task.type), error, at=self._parts.clock.now()
-        )
+        at = self._parts.clock.now()
+        if ends_at := end_of_pause(task, error, at):
+            self._parts.limiter.pause(task, ends_at)
+        outcome = failed_outcome(task, self._parts.registry.types.get(task.type), error, at=at)
         # An error from another process has no frames.
         return attrs.evolve(
             outcome,
             failure=attrs.evolve(outcome.failure, stack_trace=trace),
-            may_retry=outcome.may_retry if may_retry is None else may_retry,
+            may_retry=outcome.may_retry if may_retry is None or outcome.retry_at else may_retry,
             delay=outcome.delay if delay is None else delay,
         )
 
@@ -196,6 +197,8 @@ class HandOffs:
         task = await conclude_with(
             tx, task, outcome_of(task), new, at=tx.now, jitter=jitter, keep_failures=keep
         )
+        if self._settings.on_outcome is not None:
+            self._settings.on_outcome(task, task.id)
         by_value = self._cache.by_value
         if new is None:
             await by_value.remember(tx, task)

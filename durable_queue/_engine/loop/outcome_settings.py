@@ -6,16 +6,21 @@ import random
 from collections.abc import Callable
 from contextlib import suppress
 
+from durable_queue.tasks import StoredTask
+
 
 class OutcomeSettings:
     """The arguments `failure_history` and `random_fraction` of a queue.
 
     Attributes:
         keep_failures: how many failures a task keeps on its record.
+        on_outcome: is called with the record that an outcome leads to, before the claims of the same write, and again
+            if that write is repeated. It also gets `Attempt.call_id`. Usually None.
     """
 
     def __init__(self, keep_failures: int, random_fraction: Callable[[], float] | None) -> None:
         self.keep_failures = keep_failures
+        self.on_outcome: Callable[[StoredTask, str | None], None] | None = None
         self._random_fraction = random_fraction or random.random
         self._is_given = self._random_fraction != random.random
 

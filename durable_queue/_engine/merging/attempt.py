@@ -9,6 +9,7 @@ from collections.abc import Callable
 from datetime import datetime
 from typing import Any, cast
 
+from durable_queue._core.failures import is_all
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Owner
 from durable_queue._engine.attempts.local import Services
@@ -22,7 +23,7 @@ from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import resting
 from durable_queue._util.batched import results_of
 from durable_queue._util.subprocesses import ended_subprocesses
-from durable_queue.errors import PayloadError
+from durable_queue.errors import PayloadError, RetryAfter
 from durable_queue.outcomes import Completed, Failed, Outcome, Requeued
 from durable_queue.tasks import StoredTask, effect_key
 
@@ -63,14 +64,19 @@ class BatchedAttempt(Attempt):
         can_be_late = self._type.gates or self.task.expires_at
         return self._services.limiter.expect(self.task, with_rates=False) if can_be_late else None
 
+    @property
+    def call_id(self) -> str | None:
+        """The id of the first task of its call; None if its item was in no call."""
+        return self._call.task.id if self._call is not None and self._backend.has_begun else None
+
     # What the pool and the call need
 
     @property
     def may_start(self) -> bool:
-        """Whether it has its item, and its task is not cancelled, held, expired or behind a closed gate."""
+        """Whether it has its item, and its task is not cancelled, held, expired, paused or behind a closed gate."""
         if self._arguments is None or self._backend.is_cancel_requested or self.task.held:
             return False
-        return not (self._woken.cancelled() or (self._start is not None and self._start.is_late))
+        return not (self._woken.cancelled() or self._is_late)
 
     def enter(self, call: SharedCall[BatchedAttempt]) -> None:
         """Take note of the call that it has left its pool for."""
@@ -129,7 +135,9 @@ class BatchedAttempt(Attempt):
             returned = await super()._call_handler(task_type, function, with_items(self._arguments, given))
         except BaseException as error:  # noqa: BLE001 - each attempt raises it again
             call.take_error(error)
-            self._has_bad_item = isinstance(error, batched.split_on) and not call.is_stopped
+            # A request for a pause is about no item, and the halves would only call the server again at once.
+            is_about_items = isinstance(error, batched.split_on) and not is_all(error, RetryAfter)
+            self._has_bad_item = is_about_items and not call.is_stopped
             if self._has_bad_item and len(items) > 1:
                 call.is_split = True
                 self._merging.keys.split([member.task.id for member in call.positions])

@@ -202,7 +202,8 @@ def _reason(obstacle: Obstacle, now: datetime, parts: ClientParts | Parts) -> Ex
         kind=ReasonKind(obstacle.kind),
         name=obstacle.name,
         count=obstacle.most,
-        until=until,
+        until=obstacle.pause.ends_at if obstacle.pause else until,
         is_for_key=obstacle.is_for_key,
+        is_pause=obstacle.pause is not None,
         closed_by=gate and parts.limiter.closings.frequent_closer(gate),
     )

@@ -1,0 +1,76 @@
+"""Checks the arguments of `run` and `plan`."""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Iterator, Mapping, Sequence, ValuesView
+from typing import Any
+
+from durable_queue._util.checks import check_count, check_keywords, check_kind
+from durable_queue.calls import Call, Output, declaration_of
+from durable_queue.script._internals import ScriptQueue
+from durable_queue.script._storages import storage_for
+from durable_queue.storage import QueueStorage
+
+_REFUSED_OPTIONS = {
+    "retention": "it deletes the tasks of the last run itself",
+    "start": "it starts the queue itself",
+    "standby": "a storage holds one run at a time",
+}
+
+
+def checked_storage(
+    call: Call[Any] | Sequence[Any],
+    storage: object,
+    *,
+    fresh: object,
+    give_up_after: object,
+    progress: object,
+    options: Mapping[str, Any],
+) -> tuple[QueueStorage, str]:
+    """Raise for a wrong argument, and return what `storage_for` does."""
+    _check_call(call)
+    _check_options(fresh, give_up_after, progress, options)
+    return storage_for(storage, [call] if isinstance(call, Call) else call)
+
+
+def _check_call(call: object) -> None:
+    if isinstance(call, list | tuple):
+        for index, item in enumerate(call):
+            if not isinstance(item, Call | Output):
+                raise TypeError(
+                    f"run takes a list of calls or outputs, but the item at index {index} is of type "
+                    f"{type(item).__name__}; write run([function.bind(...), ...], ...)"
+                )
+        return
+    if isinstance(call, Iterator | set | ValuesView):
+        raise TypeError(f"run takes a call or a list, not {type(call).__name__}; write run(list(...), ...)")
+    if isinstance(call, Output):
+        raise TypeError(
+            "run takes a call, not an output; write run(function.bind(...), ...), with .bind and without .output"
+        )
+    if not isinstance(call, Call):
+        name = getattr(call, "__name__", "function")
+        advice = "" if declaration_of(call) else ", with @task above the function"
+        raise TypeError(
+            f"run takes a call, not {type(call).__name__}; write run({name}.bind(...), ...){advice}"
+        )
+    if call.enqueue_options.get("key") is not None:
+        raise TypeError("a run is known by its function and arguments; leave out the key")
+
+
+def _check_options(
+    fresh: object, give_up_after: object, progress: object, options: Mapping[str, Any]
+) -> None:
+    check_kind(fresh, bool, "fresh", "a bool")
+    if give_up_after not in (None, math.inf):
+        check_count(give_up_after, "give_up_after", at_least=1)
+    if not (progress is None or isinstance(progress, bool) or callable(progress)):
+        raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
+    for name, reason in _REFUSED_OPTIONS.items():
+        if options.get(name) is not None and options[name] is not False:
+            raise TypeError(f"run takes no {name}, because {reason}")
+    if given := options.keys() - _REFUSED_OPTIONS.keys():
+        of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
+        check_keywords(given, {"fresh", "give_up_after", "progress", *of_queue}, "run")
