@@ -44,3 +44,13 @@ def test_lists_have_the_roots_of_0_7_0(monkeypatch):
     found = importlib.import_module("pinned_lists").stored_roots()
 
     assert found == json.loads((PINNED / "lists.json").read_text())
+
+
+def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):
+    """S29.20, S35.10."""
+    monkeypatch.syspath_prepend(PINNED)
+    by_python = json.loads((PINNED / "batches.json").read_text())
+    if EXPECTED.stem not in by_python:
+        pytest.skip("pinned_batches.py says how to pin them for this Python")
+
+    assert importlib.import_module("pinned_batches").stored_entries() == by_python[EXPECTED.stem]
