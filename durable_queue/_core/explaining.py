@@ -351,7 +351,12 @@ def _type_reasons(task: StoredTask, situation: Situation) -> list[ExplanationRea
         is_parked = task.hold_reason == "parked" or situation.parked_failure(task) is not None
         return [] if is_parked else [ExplanationReason(kind=ReasonKind.NO_HANDLER)]
     due = task.next_attempt_at or EPOCH
-    reasons = [reason for reason in situation.obstacles(task) if reason.until is None or reason.until > due]
+    # A pause ends together with the wait of the throttled task, which would otherwise seem to wait alone.
+    reasons = [
+        one
+        for one in situation.obstacles(task)
+        if one.until is None or one.until > due or (one.is_pause and one.until == due)
+    ]
     cluster = situation.outage(task)
     if cluster is None:
         return reasons

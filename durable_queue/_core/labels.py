@@ -65,7 +65,8 @@ def _main_reason(reasons: list[ExplanationReason]) -> ExplanationReason:
     first, *others = reasons
     if first.kind is ReasonKind.RETRY:
         # Promise no retry that a gate or a stopped queue would prevent. A limit is likely to be free by then.
-        return next((one for one in others if one.kind is not ReasonKind.LIMIT), first)
+        later = (one for one in others if not (one.is_pause and one.until == first.until))
+        return next((one for one in later if one.kind is not ReasonKind.LIMIT), first)
     return next((one for one in others if one.kind is ReasonKind.HELD), first)
 
 

@@ -344,7 +344,9 @@ def _reason_phrase(task: Explanation, reason: ExplanationReason, style: Style) -
             return f"waits for others of its type and its key, of which {reason.count} may run at once"
         case ReasonKind.RATE if reason.is_pause:
             key = " and its key" if reason.is_for_key else ""
-            return f"waits until {until} for the end of a pause, because a task of its type{key} has raised RetryAfter"
+            return (
+                f"waits for the pause after RetryAfter, which holds all tasks of its type{key} until {until}"
+            )
         case ReasonKind.RATE if reason.is_for_key:
             return f"waits for the rate limit of its key, until {until} at the earliest"
         case ReasonKind.LIMIT if reason.name:

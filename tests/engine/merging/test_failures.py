@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from durable_queue import ManualGate, RateLimit, TaskFailedError, batched, task
+from durable_queue import ManualGate, RateLimit, RetryAfter, TaskFailedError, batched, task
+from durable_queue.testing import advance
 from tests.engine.common import atomic_only, memory_only, statuses
 from tests.helpers.settling import settle
 
@@ -257,3 +258,17 @@ async def test_a_call_that_has_timed_out_is_not_split(make_queue, clock):
         assert await statuses(queue, ids) == ["failed"] * 2
     finally:
         await queue.stop(grace=0)
+
+
+@atomic_only
+async def test_a_pause_holds_back_the_next_call_and_splits_nothing(new_shop, clock):
+    """S14.16, S14.17: with two slots, the next call has its tasks already when the pause begins."""
+    shop = new_shop(2, split_on=Exception, retries=1, queue={"max_concurrent_tasks": 2})
+    shop.errors[0] = RetryAfter(60)
+    ids = await shop.add(range(6))
+    assert await shop.run() == [[0, 1]]
+
+    shop.errors.clear()
+    await advance(shop.queue, clock, 60)
+    assert shop.calls == [[0, 1], [0, 1], [2, 3], [4, 5]]
+    assert [(await shop.queue.get_task(one)).attempts for one in ids] == [2, 2, 1, 1, 1, 1]

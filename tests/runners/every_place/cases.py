@@ -18,7 +18,7 @@ from pathlib import Path
 
 import attrs
 
-from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, TaskCancelledError
+from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, RetryAfter, TaskCancelledError
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 
 tenant = contextvars.ContextVar("tenant", default=None)
@@ -93,6 +93,7 @@ async def throw(context, wait, what):
         "wrapped": _wrapped_error(),
         "group": ExceptionGroup("several", [_wrapped_error()]),
         "circle": circle,
+        "pause": RetryAfter("Thu, 01 Jan 2099 00:00:00 GMT"),
         "cancel": TaskCancelledError("enough"),
         "CancelledError": asyncio.CancelledError(),
         "Abort": Abort(),

@@ -76,6 +76,19 @@ def test_retry_delay_sees_the_error(place):
     assert_task(place.run(cases.throw, "refused"), "failed", attempts=2)
 
 
+def test_retry_after_pauses_the_calls_of_its_key(place):
+    """S14.16, S14.17: no other test has this key, so the pause does not concern them."""
+    place.register(max_concurrent=1, limit_by=lambda case: case.name, retries=1, retry_if=lambda _: False)
+    throttled, waiting = (place.enqueue(cases.throw, "pause") for _ in range(2))
+    until(lambda: place.queue.get_task(throttled).last_failure)
+
+    assert_task(place.run(cases.swap_tenant), "completed")
+    record, [reason] = place.queue.get_task(throttled), place.queue.explain(waiting).reasons
+    assert_task(record, "retryScheduled", attempts=1, error_type="RetryAfter")
+    assert (reason.is_pause, reason.until) == (True, record.next_attempt_at)
+    assert record.next_attempt_at - record.last_failure.failed_at == timedelta(days=365)
+
+
 def test_a_failure_keeps_the_traceback_with_its_causes(place):
     """S5.5."""
     task = place.run(cases.throw, "wrapped")
