@@ -8,16 +8,13 @@ import attrs
 
 __all__ = ["FunctionPlan", "RunPlan"]
 
-_FURTHER_CALLS = "If a function makes further calls when it runs, those are not counted."
-
 
 @attrs.frozen(kw_only=True)
 class FunctionPlan:
-    """What `run` would do with the calls of one function. Each call is in one of the three numbers.
+    """What `run` would do with the calls of one function. Equal calls of a cached function count once.
 
     Attributes:
         cached: how many calls would not run. Their result is in the cache, or an unfinished run is done with them.
-            Of equal cached calls only the first one runs, and the others count here.
         to_run: how many calls would run. For a batched function these are items. Retries are not counted.
         unknown: how many calls have to wait for a call that would run. They may then be cached, or run.
         reasons: for each reason, how many of the calls would run because of it. The wording may change.
@@ -39,12 +36,13 @@ class FunctionPlan:
 
 
 class RunPlan(dict[str, FunctionPlan]):
-    """A dict with a `FunctionPlan` for the name of each function. `str` gives a line for each."""
+    """A dict with a `FunctionPlan` for the name of each function. `str` gives a line for each.
+
+    That text also says which functions may make calls that are not counted, and which edits the run would ignore.
+    """
 
     _remarks: Sequence[str] = ()
 
     def __str__(self) -> str:
         lines = [f"{function}: {calls}" for function, calls in self.items()]
-        if any(calls.to_run or calls.unknown for calls in self.values()):
-            lines.append(_FURTHER_CALLS)
         return "\n".join([*lines, *self._remarks]) or "There are no calls."

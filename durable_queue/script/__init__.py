@@ -79,9 +79,9 @@ def run(
             function.
         fresh: whether to begin anew even if the last run is unfinished. The cache is kept.
         give_up_after: the run stops early once this many calls of one function have failed in a row, after their
-            retries. The running calls finish, and the others stay stored. A hit in the cache does not end such a
-            streak, and a batch counts as one call. By default the run stops only if the results of ten calls of a
-            function cannot be stored, and the function has no stored result. With ``math.inf`` it never stops early.
+            retries. A hit in the cache does not end such a streak, and a batch counts as one call. The running calls
+            finish, and the others stay stored. By default the run stops only if the results of ten calls of a function
+            cannot be stored, and the function has no stored result. With ``math.inf`` it never stops early.
         progress: by default a bar is drawn on a terminal and in a notebook. True always draws it, and False never does.
             If you pass a function, no bar is drawn. The function gets the number of tasks in each status whenever a
             number has changed, and is called in the thread that called `run`.
@@ -128,7 +128,7 @@ def plan(
 
     No task function is called, so the calls that a function makes when it runs are not counted. Nothing is written or
     created, and another process may be running the script meanwhile. Only an adapter of your own is opened as `run`
-    would open it.
+    would open it. A `ForwardingStorage` is bypassed.
 
     Raises:
         QueueStateError: `run` would refuse the call, for example because the storage has an unfinished run of another.

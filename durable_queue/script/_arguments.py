@@ -21,6 +21,7 @@ _REFUSED_OPTIONS = {
 
 
 def checked_storage(
+    verb: str,
     call: Call[Any] | Sequence[Any],
     storage: object,
     *,
@@ -29,39 +30,41 @@ def checked_storage(
     progress: object,
     options: Mapping[str, Any],
 ) -> tuple[QueueStorage, str]:
-    """Raise for a wrong argument, and return what `storage_for` does."""
-    _check_call(call)
-    _check_options(fresh, give_up_after, progress, options)
+    """Raise for a wrong argument of the function `verb`, and return what `storage_for` does."""
+    _check_call(verb, call)
+    _check_options(verb, fresh, give_up_after, progress, options)
     return storage_for(storage, [call] if isinstance(call, Call) else call)
 
 
-def _check_call(call: object) -> None:
+def _check_call(verb: str, call: object) -> None:
     if isinstance(call, list | tuple):
         for index, item in enumerate(call):
             if not isinstance(item, Call | Output):
                 raise TypeError(
-                    f"run takes a list of calls or outputs, but the item at index {index} is of type "
-                    f"{type(item).__name__}; write run([function.bind(...), ...], ...)"
+                    f"{verb} takes a list of calls or outputs, but the item at index {index} is of type "
+                    f"{type(item).__name__}; write {verb}([function.bind(...), ...], ...)"
                 )
         return
     if isinstance(call, Iterator | set | ValuesView):
-        raise TypeError(f"run takes a call or a list, not {type(call).__name__}; write run(list(...), ...)")
+        raise TypeError(
+            f"{verb} takes a call or a list, not {type(call).__name__}; write {verb}(list(...), ...)"
+        )
     if isinstance(call, Output):
         raise TypeError(
-            "run takes a call, not an output; write run(function.bind(...), ...), with .bind and without .output"
+            f"{verb} takes a call, not an output; write {verb}(function.bind(...), ...), with .bind and without .output"
         )
     if not isinstance(call, Call):
         name = getattr(call, "__name__", "function")
         advice = "" if declaration_of(call) else ", with @task above the function"
         raise TypeError(
-            f"run takes a call, not {type(call).__name__}; write run({name}.bind(...), ...){advice}"
+            f"{verb} takes a call, not {type(call).__name__}; write {verb}({name}.bind(...), ...){advice}"
         )
     if call.enqueue_options.get("key") is not None:
         raise TypeError("a run is known by its function and arguments; leave out the key")
 
 
 def _check_options(
-    fresh: object, give_up_after: object, progress: object, options: Mapping[str, Any]
+    verb: str, fresh: object, give_up_after: object, progress: object, options: Mapping[str, Any]
 ) -> None:
     check_kind(fresh, bool, "fresh", "a bool")
     if give_up_after not in (None, math.inf):
@@ -73,4 +76,4 @@ def _check_options(
             raise TypeError(f"run takes no {name}, because {reason}")
     if given := options.keys() - _REFUSED_OPTIONS.keys():
         of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
-        check_keywords(given, {"fresh", "give_up_after", "progress", *of_queue}, "run")
+        check_keywords(given, {"fresh", "give_up_after", "progress", *of_queue}, verb)

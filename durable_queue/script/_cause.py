@@ -41,7 +41,7 @@ def add_cause(error: TaskFailedError, messages: Messages) -> None:
     note = notes[-1] = _LastNote(notes[-1])
     note.cause = f"The cause: {call} failed with {visible(failure.error_type)}"
     if failure.kind == "payload" and not failure.is_encrypted:
-        # The queue has worded this text, and it holds no values.
+        # The queue has worded this text, and the message of the error has it too.
         note.cause += f": {failure.error}"
     elif error.__cause__ is not None:
         note.text = first_line(task)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from durable_queue._engine.caching.cache import Cache, Foreseen
-from durable_queue._util.templates import Results
 from durable_queue.script._marks import LIST
 from durable_queue.script._stored_run import has_finished
 from durable_queue.storage._ordering import dependencies_first
@@ -18,6 +17,7 @@ async def foresee(tasks: Mapping[str, StoredTask], cache: Cache) -> dict[str, Fo
     """Return by id what each task of a run would find; None for a task that waits for a function to run.
 
     A hit gives its result to the tasks that take its output, so a chain of hits is followed to its end.
+    Of equal cached calls only the first one is returned, because the others take its result.
     """
     found: dict[str, Foreseen | None] = {}
     results = {
@@ -25,16 +25,7 @@ async def foresee(tasks: Mapping[str, StoredTask], cache: Cache) -> dict[str, Fo
         for task in tasks.values()
         if task.status is TaskStatus.COMPLETED
     }
-    # What the first call has found, by the name of its entry.
     first_calls: dict[str, Foreseen] = {}
-
-    async def look_up(task: StoredTask) -> Foreseen:
-        taken: Results = {id_: results[id_] for id_ in task.output_ids if id_ in results}
-        seen = await cache.foresee(task, taken if task.takes_outputs else None)
-        if seen.entry is not None and (first := first_calls.setdefault(seen.entry, seen)) is not seen:
-            return first._replace(reason=None)
-        return seen
-
     dependencies = {task.id: [id_ for id_ in task.depends_on if id_ in tasks] for task in tasks.values()}
     for task_id in dependencies_first(dependencies):
         task = tasks[task_id]
@@ -43,7 +34,12 @@ async def foresee(tasks: Mapping[str, StoredTask], cache: Cache) -> dict[str, Fo
         if task.status.is_terminal or task.status is TaskStatus.RUNNING or has_finished(task):
             found[task_id] = _DONE
         elif all(id_ in results or tasks[id_].status.is_terminal for id_ in dependencies[task_id]):
-            seen = found[task_id] = await look_up(task)
+            taken = {id_: results[id_] for id_ in task.output_ids if id_ in results}
+            seen = await cache.foresee(task, taken if task.takes_outputs else None)
+            if seen.entry in first_calls:
+                seen = first_calls[seen.entry]
+            else:
+                found[task_id] = first_calls[seen.entry or task_id] = seen
             if seen.hit is not None:
                 results[task_id] = seen.hit.result_text, seen.hit.result_facts, task.type
         else:

@@ -11,6 +11,7 @@ from types import ModuleType
 from typing import Any
 
 from durable_queue._engine.caching.cache import Foreseen
+from durable_queue._engine.caching.sentences import listed
 from durable_queue._operator.display import visible
 from durable_queue.calls import Call
 from durable_queue.plans import FunctionPlan, RunPlan
@@ -33,20 +34,29 @@ def plan_of(
 ) -> RunPlan:
     """Do what `plan` promises."""
     original, file = checked_storage(
-        call, storage, fresh=fresh, give_up_after=give_up_after, progress=progress, options=options
+        "plan", call, storage, fresh=fresh, give_up_after=give_up_after, progress=progress, options=options
     )
     queue = ScriptQueue(StorageCopy(original), tasks=() if tasks is None else tasks, **options)
     try:
         if not call:
             return RunPlan()
         session = Session(queue, file, options)
-        remarks = session.rehearse(call, finds_functions=tasks is None, fresh=fresh)
+        program, remarks = session.rehearse(call, finds_functions=tasks is None, fresh=fresh)
         by_function: defaultdict[str, list[Foreseen | None]] = defaultdict(list)
         for task, seen in session.foresee():
             by_function[task.type].append(seen)
     finally:
         queue.close()
     plan = RunPlan({function: _counted(found) for function, found in by_function.items()})
+    parents = [
+        name
+        for name, calls in plan.items()
+        if (calls.to_run or calls.unknown) and program.may_make_calls(name)
+    ]
+    if parents:
+        remarks.insert(
+            0, visible(f"{listed(parents)} may make further calls, which this plan cannot see or count.")
+        )
     plan._remarks = remarks  # noqa: SLF001 - they are only for its text
     return plan
 

@@ -38,7 +38,7 @@ from durable_queue.script._messages import Messages, say
 from durable_queue.script._progress import Progress, Tick, showing
 from durable_queue.script._record import Record, with_cache_by_in
 from durable_queue.script._stored_run import StoredRun, has_finished
-from durable_queue.script._streaks import Streaks
+from durable_queue.script._streaks import Streaks, is_refused
 from durable_queue.script._waiting import Waiting
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -66,7 +66,7 @@ def run_to_end(
 ) -> Any:
     """Do what `run` promises."""
     opened, file = checked_storage(
-        call, storage, fresh=fresh, give_up_after=give_up_after, progress=progress, options=options
+        "run", call, storage, fresh=fresh, give_up_after=give_up_after, progress=progress, options=options
     )
     queue = ScriptQueue(opened, tasks=() if tasks is None else tasks, **options)
     session = Session(queue, file, options, give_up_after)
@@ -121,7 +121,7 @@ class Session:
         self._stop_grace = options.get("stop_grace")
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
         self._waiting = Waiting(queue, self._internals, self._messages)
-        self._streaks = Streaks(give_up_after, self._internals.hold_back_all)
+        self._streaks = Streaks(give_up_after, self._internals)
         if give_up_after != math.inf:
             self._internals.call_after_attempts(self._streaks.note_outcome)
         self._has_explained_wait = False
@@ -147,12 +147,15 @@ class Session:
 
     def rehearse(
         self, given: Call[Any] | Sequence[Any], *, finds_functions: bool, fresh: bool
-    ) -> Sequence[str]:
-        """Prepare the storage as `run` does, in silence. Return the sentences about changes that would be ignored."""
+    ) -> tuple[Program, list[str]]:
+        """Prepare the storage as `run` does, in silence. Return the program, and what the run would leave undone."""
         self._messages.say = lambda _: None
         start = self._internals.recover_without_start
-        going_on = self._prepare(given, start, finds_functions=finds_functions, fresh=fresh).going_on
-        return going_on.not_taken_up if going_on else ()
+        _, _, program, going_on = self._prepare(given, start, finds_functions=finds_functions, fresh=fresh)
+        if going_on is None:
+            return program, []
+        unsafe = list(filter(going_on.run.needs_manual_retry, going_on.run.tasks.values()))
+        return program, [*going_on.not_taken_up, *([self._messages.manual_retry(unsafe)] if unsafe else [])]
 
     def foresee(self) -> list[tuple[StoredTask, Foreseen | None]]:
         """Return each stored call with what it would find in the cache; None if that is not known yet."""
@@ -189,8 +192,8 @@ class Session:
 
             warn_of_renames(queue, self._registry, sorted(new), oldest[0])
         has_returned = self._has_last_run_returned(oldest)
-        if oldest and not has_returned and self._streaks.is_default:
-            self._streaks.note_earlier(queue.get_tasks(status=TaskStatus.FAILED))
+        if oldest and self._streaks.is_default:
+            self._allow_for_last_refusals()
         record = program.new_record()
         record.with_cache_by = sorted(known | new)
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
@@ -253,6 +256,14 @@ class Session:
         except QueueInUseError:
             # The storage's own error advises a standby, which `run` refuses.
             raise self._messages.in_use(self._queue.consumer()) from None
+
+    def _allow_for_last_refusals(self) -> None:
+        refused = list(filter(is_refused, self._queue.get_tasks(status=TaskStatus.FAILED)))
+        others = set(TaskStatus) - {TaskStatus.FAILED}
+        for function in {task.type for task in refused}:
+            # If all its calls have failed, no good row is behind them.
+            if self._queue.get_tasks(type=function, status=others, limit=1):
+                self._streaks.allow_for([task for task in refused if task.type == function])
 
     def _has_last_run_returned(self, oldest: list[StoredTask]) -> bool:
         run = StoredRun(oldest, self._registry)
@@ -388,7 +399,7 @@ class Session:
         try:
             ending = Ending(run, self._queue, self._messages, not_taken_up)
             for task in self._streaks.fatal.values():
-                raise ending.given_up(task, self._streaks.advice())
+                raise ending.given_up(task, self._streaks.advice(task.type))
             ending.report()
         except (QueueStateError, TaskFailedError) as error:
             from durable_queue.script._keys import failed_with_kept_keys
@@ -425,7 +436,7 @@ class Session:
         has_calls_left = any(seen is None or seen.reason for _, seen in found)
         for function in list(streaks.fatal):
             if streaks.is_default and function in with_results:
-                self._internals.in_loop(partial(streaks.note_result, function))
+                self._internals.in_loop(partial(streaks.note_success, function))
             elif not has_calls_left:
                 # A stop would save nothing, so the run ends as it would have without this rule.
                 self._internals.in_loop(partial(streaks.go_on, function))

@@ -1,11 +1,24 @@
-"""Decides when a run gives up, because the calls of a function keep failing and each of them may cost money."""
+"""Decides when a run gives up, because the calls of a function keep failing and each of them may cost money.
+
+A *streak* has the calls of one function that have failed for good since its last success. Once it is too long, no task
+starts any more. The session then waits for the running calls, and either raises or lets the run go on.
+
+With retries, a call fails for good only long after its first failure, and all other rows would be sent meanwhile. So
+the calls that wait for a retry are *doubtful*. Once they could make the streak too long, their function gets only as
+many slots as it has doubtful calls that are due. Those calls are the oldest, and so they take the slots.
+"""
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Sequence
+from datetime import datetime
+from functools import partial
 
 from durable_queue._operator.display import describe_count
+from durable_queue.clock import TimerHandle
+from durable_queue.retry import ENDLESS
+from durable_queue.script._internals import Internals
 from durable_queue.script._stored_run import has_finished
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
@@ -14,33 +27,38 @@ MOST_REFUSED = 10
 
 
 class Streaks:
-    """Counts the calls of each function that have failed for good since its last success.
+    """The streaks of one call of `run`. They change only in the event loop.
 
     Args:
         most: `give_up_after`.
-        hold_back: is called with True to let no further task start, and with False to undo that.
+        internals: those of the queue.
 
     Attributes:
         fatal: by function, the last failure of a streak that is too long.
+        is_default: whether only results that cannot be stored count, until the function has one that can.
     """
 
-    def __init__(self, most: float | None, hold_back: Callable[[bool], None]) -> None:
+    def __init__(self, most: float | None, internals: Internals) -> None:
         self.fatal: dict[str, StoredTask] = {}
         self.is_default = most is None
-        self._most, self._hold_back = MOST_REFUSED if most is None else most, hold_back
+        self._most, self._internals = MOST_REFUSED if most is None else most, internals
         self._failed: defaultdict[str, set[str]] = defaultdict(set)
         self._last_success: dict[str, str | None] = {}
-        self._refused_before: Counter[tuple[str, str]] = Counter()
+        self._refused_before: Counter[str] = Counter()
+        # By function, when the retry of each doubtful call is due.
+        self._doubtful: defaultdict[str, dict[str, datetime]] = defaultdict(dict)
+        # By function, while it is held to its doubtful calls: the timer for the next of them, if there is one.
+        self._timers: dict[str, TimerHandle | None] = {}
 
-    def note_earlier(self, failed: Iterable[StoredTask]) -> None:
-        """Take note of the failed tasks of the last run. If they are refused in the same way again, they do not count.
+    def allow_for(self, refused: Sequence[StoredTask]) -> None:
+        """Let the streak of a function be longer by its results that the last run could not store.
 
         Otherwise ten bad rows at the top of a list would end every start before it reaches the others.
         """
-        self._refused_before.update(filter(None, map(_refusal_of, failed)))
+        self._refused_before.update(task.type for task in refused)
 
     def note_outcome(self, task: StoredTask, call: str | None) -> None:
-        """Count the end of an attempt, in the event loop and before the claims of the same write.
+        """Count the end of an attempt, before the claims of the same write.
 
         Args:
             task: its record after the outcome.
@@ -50,53 +68,71 @@ class Streaks:
         if has_finished(task):
             # A hit does not show that the function still works.
             if self.is_default or not task.skipped:
-                self._note_success(function, call)
-        elif task.status is TaskStatus.FAILED and self._counts(task, call):
+                self.note_success(function, call)
+        elif not self._counts(task, call):
+            return
+        elif task.status is TaskStatus.FAILED:
+            self._doubtful[function].pop(call or task.id, None)
             self._failed[function].add(call or task.id)
-            if len(self._failed[function]) >= self._most:
+            if len(self._failed[function]) >= self._most + self._refused_before[function]:
                 self.fatal[function] = task
-                self._hold_back(True)
-
-    def _note_success(self, function: str, call: str | None) -> None:
-        self._last_success[function] = call
-        # A batch with a good item has not failed, even if its bad item was counted first.
-        is_withdrawn = self.is_default or call in self._failed[function]
-        if is_withdrawn or function not in self.fatal:
-            self._failed[function].clear()
-            self.go_on(function)
+                self._internals.hold_back_all(is_on=True)
+            self._limit_to_doubtful(function)
+        elif task.status is TaskStatus.RETRY_SCHEDULED and task.next_attempt_at and _may_fail_for_good(task):
+            self._doubtful[function][call or task.id] = task.next_attempt_at
+            self._limit_to_doubtful(function)
 
     def _counts(self, task: StoredTask, call: str | None) -> bool:
-        if not self.is_default:
-            return call is None or call != self._last_success.get(task.type)
-        if call is None or task.type in self._last_success or (refusal := _refusal_of(task)) is None:
-            return False
-        self._refused_before[refusal] -= 1
-        return self._refused_before[refusal] < 0
+        if self.is_default:
+            return call is not None and is_refused(task) and task.type not in self._last_success
+        # A batch with a good item has not failed.
+        return call is None or call != self._last_success.get(task.type)
 
-    def note_result(self, function: str) -> None:
-        """Take note that a function has a stored result, so that the default never gives up on it."""
-        self._note_success(function, None)
+    def note_success(self, function: str, call: str | None = None) -> None:
+        """End the streak of a function. One that is too long ends only by default, or by a batch that is in it."""
+        self._last_success[function] = call
+        if self.is_default or function not in self.fatal or call in self._failed[function]:
+            self._failed.pop(function, None)
+            self.go_on(function)
 
     def go_on(self, function: str) -> None:
         """Do not give up on a function now."""
         if self.fatal.pop(function, None) is not None and not self.fatal:
-            self._hold_back(False)
+            self._internals.hold_back_all(is_on=False)
+        if self._doubtful.pop(function, None):
+            self._limit_to_doubtful(function)
 
-    def advice(self) -> str:
-        """Return the end of the error of a run that has given up."""
-        calls = describe_count(int(self._most), "call")
+    def _limit_to_doubtful(self, function: str) -> None:
+        clock, times = self._internals.clock, self._doubtful[function].values()
+        was_limited = function in self._timers
+        if timer := self._timers.pop(function, None):
+            timer.cancel()
+        if times and len(times) + len(self._failed[function]) >= self._most:
+            now, again = clock.now(), partial(self._limit_to_doubtful, function)
+            later = [time for time in times if time > now]
+            self._timers[function] = clock.call_later(min(later) - now, again) if later else None
+            self._internals.limit(function, len(times) - len(later))
+        elif was_limited:
+            self._internals.limit(function, None)
+
+    def advice(self, function: str) -> str:
+        """Return the end of the error of a run that has given up on a function."""
+        calls = describe_count(len(self._failed[function]), "call")
         if self.is_default:
             return (
-                f"The run has stopped early, because the results of {calls} of this function could not be stored, "
-                "and none could. Fix the cause, and run the script again. "
-                "To go on after such failures, pass give_up_after=math.inf."
+                f"The run has stopped early, because it could store no result of this function in {calls}. "
+                "Fix the cause, and run the script again. To go on after such failures, pass give_up_after=math.inf."
             )
         return (
             f"The run has stopped early, because {calls} of this function failed in a row. "
-            "Fix the cause, and run the script again. To go on after more failures, pass a higher give_up_after."
+            "Fix the cause, and run the script again. If these calls always fail, pass a higher give_up_after."
         )
 
 
-def _refusal_of(task: StoredTask) -> tuple[str, str] | None:
-    failure = task.last_failure
-    return (task.type, failure.error) if failure and kind_of(failure) == "payload" else None
+def is_refused(task: StoredTask) -> bool:
+    """Whether a task has failed because of a value that cannot be stored or decoded."""
+    return task.status is TaskStatus.FAILED and kind_of(task.last_failure) == "payload"
+
+
+def _may_fail_for_good(task: StoredTask) -> bool:
+    return task.retry_policy.max_attempts != ENDLESS and not task.is_postponed

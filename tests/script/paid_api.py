@@ -1,8 +1,10 @@
 """A paid API on loopback. It notes each request, and can hold or refuse the requests that a test chooses."""
 
 import json
+import math
 import threading
 import time
+from collections import Counter
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
@@ -24,6 +26,8 @@ class PaidApi(ThreadingHTTPServer):
         key: the only key that it accepts.
         requests: in the order of their arrival.
         faults: by text, the status and the headers of the next replies. The status None drops the connection.
+        quota: how many requests it answers before it asks for a pause of a second; None for any number.
+        periods: for each quota that has begun, how many requests it has answered and refused.
     """
 
     request_queue_size = 32
@@ -34,6 +38,9 @@ class PaidApi(ThreadingHTTPServer):
         self.key = "first key"
         self.requests = []
         self.faults = {}
+        self.quota = None
+        self.periods = []
+        self._period_ends_at = 0
         self._held = set()
         self._changed = threading.Condition()
 
@@ -51,11 +58,25 @@ class PaidApi(ThreadingHTTPServer):
         with self._changed:
             self.requests.append(Request(text, time.monotonic()))
             self._changed.wait_for(lambda: text not in self._held)
+            if self.quota is not None and not self._is_within_quota():
+                return 429, {"Retry-After": "1"}, "too many"
         if authorization != f"Bearer {self.key}":
             return 401, {}, "wrong key"
         if self.faults.get(text):
             return *self.faults[text].pop(0), "not this one"
         return 200, {}, json.dumps({"answer": answer_to(model, prompt)})
+
+    def _is_within_quota(self):
+        # A period ends a second after its quota is used up, so that a slow machine is throttled too.
+        if time.monotonic() >= self._period_ends_at:
+            self.periods.append(Counter())
+            self._period_ends_at = math.inf
+        period = self.periods[-1]
+        is_within = period["answered"] < self.quota
+        period["answered" if is_within else "refused"] += 1
+        if not is_within:
+            self._period_ends_at = min(self._period_ends_at, time.monotonic() + 1)
+        return is_within
 
 
 class _Handler(BaseHTTPRequestHandler):

@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -25,7 +24,6 @@ TOOL = ROOT / "docs" / "examples" / "ask_api.py"
 SLOTS = 4
 QUESTION = "Is this review positive or negative?"
 TEXTS = [f'{number:03}: "très bon", {{really}}\nsecond line' for number in range(200)]
-WAITS_FOR_GATE = r"ask \w{8} is ready and waits for the gate 'api' to open\.\n"
 
 
 class Desk:
@@ -55,9 +53,9 @@ class Desk:
         self.question = question
 
     @contextmanager
-    def started(self, limit=None):
+    def started(self, limit=None, *options):
         self.api.requests.clear()
-        options = [] if limit is None else ["--limit", str(limit)]
+        options += () if limit is None else ("--limit", str(limit))
         settings = {
             "API_URL": self.api.url,
             "API_KEY": self.key,
@@ -107,6 +105,13 @@ class Desk:
         with self.started(limit) as process:
             assert self.finish(process, limit, errors) == says
         return self.api.texts()
+
+    def dry_run(self):
+        """Return the line of the plan about `ask`."""
+        with self.started(None, "--dry-run") as process:
+            printed, said = process.communicate()
+        assert (process.returncode, said, self.api.requests) == (0, "", [])
+        return printed.splitlines()[0]
 
 
 @pytest.fixture
@@ -165,31 +170,49 @@ def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
     assert desk.run(says="asking\n") == ["last"]
 
 
-def test_retry_after_pauses_all_calls(desk):
-    """S14.5, S14.6, S30.1: the rows that the API has not throttled wait too."""
-    desk.save(TEXTS[:20])
-    desk.api.faults = {text: [(429, {"Retry-After": "1"})] for text in TEXTS[:SLOTS]}
-    with desk.stuck_after(0) as process:
-        throttled = time.monotonic()
-        desk.api.hold([])
-        said = desk.finish(process)
+def test_a_quota_loses_no_row_and_costs_one_refusal_a_slot(desk):
+    """S14.16, S30.1."""
+    desk.save([f"row {number}" for number in range(300)])
+    desk.api.quota = 50
+    desk.run()
 
-    # A slow machine only makes the pause longer. It may then miss the moment to explain the pause.
-    assert min(request.arrived for request in desk.api.requests[SLOTS:]) >= throttled + 1
-    assert re.fullmatch(f"({WAITS_FOR_GATE})?", said)
-    assert desk.api.texts() == sorted(TEXTS[:SLOTS] + TEXTS[:20])
+    assert [period["answered"] for period in desk.api.periods] == [50] * 6
+    assert all(1 <= period["refused"] <= SLOTS for period in desk.api.periods[:-1])
 
 
 def test_the_tool_ends_although_some_rows_are_always_throttled(desk):
-    """S5.2, S14.5: those rows are enough to take every slot."""
+    """S14.17: those rows are enough to take every slot."""
     desk.save(TEXTS[:10])
-    desk.edit("retries=3", "retries=3, retry_delay=lambda _: 0")
-    desk.edit("every=0.5", "every=0.01")
-    desk.api.faults = {text: [(429, {"Retry-After": "0"})] * 20 for text in TEXTS[:SLOTS]}
+    desk.api.faults = {text: [(429, {"Retry-After": "0.01"})] * 20 for text in TEXTS[:SLOTS]}
     with desk.started() as process:
         desk.finish(process, errors=dict.fromkeys(TEXTS[:SLOTS], "no answer yet, run again"))
 
-    assert desk.api.texts() == sorted(TEXTS[:SLOTS] * 4 + TEXTS[:10])
+    assert desk.api.texts() == sorted(TEXTS[:SLOTS] * 3 + TEXTS[:10])
+
+
+def test_a_dry_run_counts_the_requests_and_writes_nothing(desk):
+    """S30.24, S30.25."""
+    desk.save(TEXTS[:10])
+    files = sorted(desk.path.iterdir())
+    assert desk.dry_run() == "ask: 10 to run (10 because no result is stored)"
+    assert sorted(desk.path.iterdir()) == files
+
+    desk.run(limit=4)
+    desk.ask_instead("Is this review polite?")
+    assert desk.dry_run() == "ask: 10 to run (6 because no result is stored; 4 because PROMPT has changed)"
+
+
+def test_the_tool_gives_up_if_every_row_fails(desk):
+    """S30.22: the calls in the other slots finish."""
+    desk.api.faults = {text: [(404, {})] for text in TEXTS}
+    with desk.started() as process:
+        _, said = process.communicate()
+
+    assert process.returncode == 1
+    assert said.splitlines()[-1].startswith(
+        "The cause: ask(...) failed with HTTPStatusError: Client error '404"
+    )
+    assert 20 <= len(desk.api.requests) < 20 + SLOTS
 
 
 def test_a_refusal_is_remembered_and_any_other_failure_is_not(desk):

@@ -438,7 +438,7 @@ class Cache:
         """Return what an attempt would find now, given the results that the task takes. No turn is taken."""
         if (task_type := self._registry.types.get(task.type)) is None:
             return Foreseen("the function is not registered, which would stop the run")
-        if not task_type.cache:
+        if not task_type.cache or stand_in_for(task_type, self._clock):
             return Foreseen("the function has no cache")
         try:
             arguments = task_type.decode(task, results)

@@ -68,6 +68,11 @@ class Program:
             return False
         return not outline.attributes.isdisjoint({"idempotency_key", "step_key"})
 
+    def may_make_calls(self, function: str) -> bool:
+        """Whether the code of a function or of its helpers has a word with which a task makes further tasks."""
+        outline = self.outlines.get(function)
+        return outline is None or not outline.attributes.isdisjoint({"bind", "spawn", "output", "output_or"})
+
     def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
         """Return, by id, the new retry policy of each task whose function has declared another than it does now."""
         found, default = {}, RetryPolicy.none()
