@@ -23,6 +23,7 @@ import attrs
 
 from durable_queue import TaskStatus
 from durable_queue._core.scheduling import GROUP as SCHEDULES
+from durable_queue._loading import load_rest
 from tests.stress.torture import batch_functions, batch_scenario, changes_invariants, invariants, outbox
 from tests.stress.torture.batch_law import BatchLedger
 from tests.stress.torture.changes_scenario import finish_changes, play_changes
@@ -200,6 +201,8 @@ def _judge(folder: Path, before: Look | None, now: Look) -> Iterator[str]:
 
 def fork(output: Path, action: Callable[..., object], *arguments: object) -> int:
     """Run an action in a child process that prints to a file; return the id of the process."""
+    # Otherwise each child imports the consumer again, which is a fifth of its work.
+    load_rest()
     # What is buffered would be printed by the child too.
     sys.stdout.flush()
     pid = os.fork()
