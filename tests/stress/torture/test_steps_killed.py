@@ -5,47 +5,23 @@ import signal
 
 import pytest
 
-from durable_queue import DurableQueue
-from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.platforms import needs_posix
-from tests.helpers.support import Work
 from tests.storage.sqlite.support import start_python
+from tests.stress.torture.five_steps import NAMES, run
 
 pytestmark = pytest.mark.slow
 
-NAMES = "abcde"
 WRITES = ["claim", *NAMES, "outcome"]
 
 CHILD = """
     import asyncio, sys
     from pathlib import Path
     from tests.stress.torture.death import Death, Kill
-    from tests.stress.torture.test_steps_killed import run
+    from tests.stress.torture.five_steps import run
 
     Death(Kill.parse(sys.argv[2])).watch()
     asyncio.run(run(Path(sys.argv[1])))
 """
-
-
-async def run(folder, *, only_enqueue=False):
-    def effect(name, before):
-        with (folder / "calls").open("a") as calls:
-            calls.write(name)
-        return before + name
-
-    async def handler(task, context):
-        text = ""
-        for name in NAMES:
-            text = await context.step(name, effect, name, text)
-        return text
-
-    async with SqliteQueueStorage(folder / "queue.db") as storage:
-        queue = DurableQueue(storage, rerun_interrupted=True, id_generator=lambda: "task")
-        queue.register(Work, handler)
-        if only_enqueue:
-            return await queue.enqueue(Work())
-        async with queue:
-            return await queue.result("task"), await storage.get_step_names(await queue.get_task("task"))
 
 
 @needs_posix
