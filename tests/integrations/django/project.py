@@ -76,7 +76,6 @@ class Project:
 
     def use_shared_file(self):
         self.configure(SHARED_FILE)
-        self.manage("migrate")
         self.queue = BlockingQueue(SqliteQueueStorage(self.folder / "db.sqlite3", shared=True))
 
     def use_postgres(self, server, name):
