@@ -7,6 +7,7 @@ from functools import partial
 
 from tests.generated.model.changes import story_of_changes, story_of_one_key, story_of_retries
 from tests.generated.model.databases import postgres_schema, sqlite_file
+from tests.generated.model.pauses import story_of_pauses
 from tests.generated.model.walk import go, tell_stories
 
 
@@ -40,9 +41,11 @@ def main() -> None:
         tell_stories(range(options.seed, options.seed + options.stories), database, story_of_changes)
         tell_stories(range(options.seed, options.seed + options.stories), database, story_of_retries)
         tell_stories(range(options.seed, options.seed + options.stories), database, story_of_one_key)
+        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_pauses)
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
-        f"and {options.stories} stories each of trees, changes, retries and one key: all as the clauses say"
+        f"and {options.stories} stories each of trees, changes, retries, one key and pauses: "
+        "all as the clauses say"
     )
 
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import attrs
 
-from tests.generated.model.plans import DEFAULT, FUNCTIONS, RERUN, SECRET, Node, Plan, Use, nested
+from tests.generated.model.plans import DEFAULT, FUNCTIONS, PAUSES, RERUN, SECRET, Node, Plan, Use, nested
 
 ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 REOPENABLE = ("failed", "cancelled")
@@ -228,6 +228,7 @@ class Oracle:
         events: what is announced, as names of events and ids, in an order that fits.
         sees_first_line: whether the holder of a key is sought only in the line that begins with its oldest task.
         elapsed: the time that has passed, whatever the clock was set to (S12.4).
+        pauses: by type and lane, the value of `elapsed` at which the pause of a `RetryAfter` ends or has ended.
     """
 
     def __init__(
@@ -239,6 +240,7 @@ class Oracle:
         self.is_paused = self.sees_first_line = False
         self.is_gate_open = True
         self.elapsed = timedelta(0)
+        self.pauses: dict[tuple[str, str | None], timedelta] = {}
         self._rated_starts: list[timedelta] = []
         self._slots = slots
         self._is_prompt = is_prompt
@@ -273,7 +275,12 @@ class Oracle:
         """Return when something may happen next by itself."""
         times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
         times += [self.now + (start + RATE_SPAN - self.elapsed) for start in self._rated_starts]
+        times += [self.now + (end - self.elapsed) for end in self.pauses.values()]
         return min((time for time in times if time is not None and time > self.now), default=None)
+
+    def _end_of_pause(self, node: Node) -> datetime:
+        """S14.16: by the monotonic clock, so it moves when the clock is set."""
+        return self.now + (self.pauses.get((node.type, node.lane), self.elapsed) - self.elapsed)
 
     # What callers do.
 
@@ -1042,8 +1049,8 @@ class Oracle:
         group = item.node.key and item.node.group
         return bool(group) and any(member.is_active for member in self._chosen(None, group))
 
-    def report(self, task_id: str, reference: int, *, succeeded: bool) -> bool:
-        """S9.2, S9.3."""
+    def report(self, task_id: str, reference: int, *, succeeded: bool, pause: str | None = None) -> bool:
+        """S9.2, S9.3, S14.16: a failure may be one of `PAUSES`."""
         item = self._known(task_id)
         if item.reference != reference:
             raise RefusedError("HandOffError")
@@ -1052,6 +1059,8 @@ class Oracle:
         if succeeded:
             item.result = f"{SECRET} reported"
             self._end(item, "completed")
+        elif pause:
+            self._fail(item, "RetryAfter", self._begin_pause(item.node, pause))
         else:
             self._fail(item, "HandOffError")
         return True
@@ -1063,6 +1072,10 @@ class Oracle:
         item = self.items[task_id]
         reference = self.take_reference(task_id) if how == "hand off" else None
         was_resumed = self._was_resumed(item)
+        reason, wait = "ValueError", None
+        if how in PAUSES:
+            # The pause begins whatever becomes of the task.
+            how, reason, wait = "raise", "RetryAfter", self._begin_pause(item.node, how)
         if was_resumed and how == "raise":
             self._requeue(item)
             return
@@ -1082,7 +1095,7 @@ class Oracle:
             item.result = f"{SECRET} of {item.id} in attempt {item.attempts}"
             self._end(item, "completed")
         elif how == "raise":
-            self._fail(item, "ValueError")
+            self._fail(item, reason, wait)
         elif item.asked_to_stop:
             self._end(item, "cancelled", "TaskCancelledError")
         elif how == "postpone":
@@ -1092,6 +1105,13 @@ class Oracle:
             self.events.append(("TaskPostponed", item.id))
         else:
             self.events.append(("TaskHandedOff", item.id))
+
+    def _begin_pause(self, node: Node, how: str) -> timedelta:
+        """S14.16, S14.17: return the length of this pause, which does not end a longer one."""
+        wait = node.wait if PAUSES[how] is None else timedelta(seconds=PAUSES[how])
+        owner = node.type, node.lane
+        self.pauses[owner] = max(self.elapsed + wait, self.pauses.get(owner, self.elapsed))
+        return wait
 
     def _add_tasks(self, item: Item, how: str, plan: Plan) -> None:
         """S23.1, S23.5, S23.7, S23.8."""
@@ -1177,9 +1197,10 @@ class Oracle:
         item.attempts -= 1
 
     def change_queue(self) -> None:
-        """S1.9, S14.3: forget what only the memory of a queue holds."""
+        """S1.9, S14.3, S14.16: forget what only the memory of a queue holds."""
         self._newest.clear()
         self._rated_starts.clear()
+        self.pauses.clear()
 
     def crash(self) -> None:
         """S7.2, S7.10: the process ends, and the next one starts."""
@@ -1376,6 +1397,7 @@ class Oracle:
             and item.id not in without
             and item.id not in self._held_back()
             and self._is_within_limits(item.node)
+            and self._end_of_pause(item.node) <= self.now
         ]
         if self._keeps_children:
             # S18.3: such a storage takes several claims in one write, which may not look again at a run that waits.
@@ -1524,13 +1546,13 @@ class Oracle:
         item.with_parent &= not was_resumed
         return was_resumed
 
-    def _fail(self, item: Item, reason: str) -> None:
-        """S5.2."""
+    def _fail(self, item: Item, reason: str, wait: timedelta | None = None) -> None:
+        """S5.2, S14.17: without a `wait`, the retry has that of the policy."""
         if item.asked_to_stop:
             self._end(item, "cancelled", reason)
         elif item.attempts < item.node.most:
             item.status = "retryScheduled"
-            item.due, item.planned_at = self.now + item.node.wait, self.now
+            item.due, item.planned_at = self.now + (item.node.wait if wait is None else wait), self.now
             item.reason = reason
             self.events.append(("TaskRetryScheduled", item.id))
         else:

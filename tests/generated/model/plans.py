@@ -17,6 +17,14 @@ FUNCTIONS = ("function", "limited", "once")
 RERUN = ("function", "limited")
 """The types whose interruptions use up no attempt."""
 
+PAUSES = {
+    "retry after 0 h": 0,
+    "retry after 1 h": 3600,
+    "retry after 3 h": 3 * 3600,
+    "retry after None": None,
+}
+"""The ways in which a handler can end with `RetryAfter`, and the seconds that each gives."""
+
 DEFAULT = "the default"
 
 SECRET = "7391508264137"

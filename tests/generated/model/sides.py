@@ -19,6 +19,7 @@ from durable_queue import (
     ManualGate,
     QueueStorage,
     RateLimit,
+    RetryAfter,
     RunState,
     StorageError,
     StoredTask,
@@ -32,7 +33,7 @@ from tests.engine.common import settle
 from tests.generated.model.changing import ChangingOracle
 from tests.generated.model.latest import Witness
 from tests.generated.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, RefusedError
-from tests.generated.model.plans import CAPTURED, FUNCTIONS, SECRET, Plan
+from tests.generated.model.plans import CAPTURED, FUNCTIONS, PAUSES, SECRET, Plan
 from tests.generated.model.secrecy import Secrecy
 from tests.generated.model.tasks import CLASSES, Foreign, Tasks
 from tests.helpers.support import Anything, Other, Work
@@ -600,6 +601,8 @@ class Side:
         outputs = plan and self.tasks.add_to(context, plan)
         if how == "raise":
             raise ValueError(f"{SECRET} told to fail")
+        if how in PAUSES:
+            raise RetryAfter(PAUSES[how])
         if how == "defer":
             raise OSError
         if how == "hand off":

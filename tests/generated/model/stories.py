@@ -45,7 +45,7 @@ class Event(NamedTuple):
 
     Attributes:
         what: enqueue, together, defer, change, change while stopped,
-            or one of `ENDS`, `REMEDIES` and `changes.BETWEEN`.
+            report a pause, or one of `ENDS`, `REMEDIES`, `plans.PAUSES` and `changes.BETWEEN`.
         which: chooses the task.
         change: a `Call` or a `Move` of `changes`.
     """

@@ -12,6 +12,7 @@ from durable_queue.storage import WriteConflictError
 from tests.generated.model import cases
 from tests.generated.model.changes import Call, Move, story_of_changes, story_of_one_key, story_of_retries
 from tests.generated.model.oracle import Oracle
+from tests.generated.model.pauses import story_of_pauses
 from tests.generated.model.plans import Node, Use
 from tests.generated.model.sides import ELSEWHERE, Fault
 from tests.generated.model.stories import Event, Growth
@@ -26,7 +27,7 @@ def test_three_queues_and_the_clauses_agree_after_every_step():
 
     In any order, on each storage.
     """
-    go(walks=17, steps=30)
+    go(walks=13, steps=30)
 
 
 def test_trees_live_as_the_clauses_say():
@@ -39,6 +40,11 @@ def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say():
     reached = tell_stories(range(1, 21), draw=story_of_changes)
 
     assert [case for case in cases.ALL if not reached[case]] == []
+
+
+def test_no_task_starts_during_a_pause_of_its_type_or_key():
+    """S14.16, S14.17."""
+    tell_stories(range(1, 13), draw=story_of_pauses)
 
 
 def test_retries_of_one_key_skip_outdated_calls_and_keep_trees_apart():

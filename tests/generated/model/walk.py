@@ -32,6 +32,7 @@ from durable_queue import (
     DurableQueue,
     MemoryQueueStorage,
     QueueStorage,
+    RetryAfter,
     RetryPolicy,
     StoredTask,
     TaskStatus,
@@ -41,7 +42,8 @@ from tests.generated.model.changes import BETWEEN, Call, Move, story_of_changes
 from tests.generated.model.changing import ChangingOracle
 from tests.generated.model.databases import Database, sqlite_file
 from tests.generated.model.oracle import REOPENABLE, Item
-from tests.generated.model.plans import FUNCTIONS, METADATA, SECRET, Node, Plan, Use
+from tests.generated.model.pauses import story_of_pauses
+from tests.generated.model.plans import FUNCTIONS, METADATA, PAUSES, SECRET, Node, Plan, Use
 from tests.generated.model.secrecy import WHEN
 from tests.generated.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
 from tests.generated.model.stories import HOUR, REMEDIES, Event, Growth, story
@@ -230,6 +232,11 @@ class QueueWalk(RuleBasedStateMachine):
         """S2.16, S6.12: calls are replaced and tasks are moved, amid what the other rules have left."""
         self.run_tree(events=events)
 
+    @rule(events=st.integers(0, 2**32).map(lambda number: story_of_pauses(number, length=8)))
+    def meet_pauses(self, events: Sequence[Event]) -> None:
+        """S14.16, S14.17: handlers raise `RetryAfter`, and the other rules go on during the pauses that are left."""
+        self.run_tree(events=events)
+
     def _play(
         self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
     ) -> None:
@@ -249,6 +256,8 @@ class QueueWalk(RuleBasedStateMachine):
                 one for one in running if self.sides["memory"].oracle.items[one].node.type == "single"
             ]:
                 self._finish(singles, what, fault)
+        elif what == "report a pause":
+            self.report(which=0, back=1, succeeded=False, way=way, pause=list(PAUSES)[which % len(PAUSES)])
         elif what == "together":
             self._finish(running, "return", None, growth)
         elif running:
@@ -487,7 +496,7 @@ class QueueWalk(RuleBasedStateMachine):
     @precondition(lambda self: self._running())
     @rule(
         which=chances,
-        how=st.sampled_from(("return", "return", "raise", "hand off", "postpone")),
+        how=st.sampled_from(("return", "return", "raise", "hand off", "postpone", "retry after 3 h")),
         fault=faults,
     )
     def finish(self, which: int, how: str, fault: Fault | None) -> None:
@@ -496,7 +505,7 @@ class QueueWalk(RuleBasedStateMachine):
         self._finish([running[which % len(running)]], how, fault)
 
     @precondition(lambda self: self._running())
-    @rule(how=st.sampled_from(("return", "return", "raise")), fault=faults)
+    @rule(how=st.sampled_from(("return", "return", "raise", "retry after None")), fault=faults)
     def finish_all(self, how: str, fault: Fault | None) -> None:
         """S4.4: handlers end in the same turn of the loop."""
         self._finish(self._running(), how, fault)
@@ -594,7 +603,9 @@ class QueueWalk(RuleBasedStateMachine):
         )
 
     @rule(which=chances, back=st.integers(1, 2), succeeded=st.booleans(), way=ways)
-    def report(self, which: int | str, back: int, succeeded: bool, way: Way) -> None:
+    def report(
+        self, which: int | str, back: int, succeeded: bool, way: Way, pause: str | None = None
+    ) -> None:
         """S9.2, S9.3: outside work answers, in time, twice, late or about something else."""
         task_id = self._pick(which, lambda item: bool(item.references))
 
@@ -605,9 +616,12 @@ class QueueWalk(RuleBasedStateMachine):
             def ask(queue: DurableQueue) -> Awaitable[bool]:
                 if succeeded:
                     return queue.complete_hand_off(task_id, reference=reference, result=f"{SECRET} reported")
-                return queue.fail_hand_off(task_id, f"{SECRET} told to fail", reference=reference)
+                error = RetryAfter(PAUSES[pause]) if pause else f"{SECRET} told to fail"
+                return queue.fail_hand_off(task_id, error, reference=reference)
 
-            await side.call(ask, lambda oracle: oracle.report(task_id, index, succeeded=succeeded), way=way)
+            await side.call(
+                ask, lambda oracle: oracle.report(task_id, index, succeeded=succeeded, pause=pause), way=way
+            )
 
         self._each(report)
 
