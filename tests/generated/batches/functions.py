@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 
-from durable_queue import RetryPolicy, TaskContext, batched, task
-from tests.generated.batches.stories import Function
+from durable_queue import RetryAfter, RetryPolicy, TaskContext, batched, task
+from tests.generated.batches.stories import RETRY_DELAY, Function
 from tests.generated.batches.witness import Call, Witness, host_of
 
 _tenant: ContextVar[str | None] = ContextVar("tenant", default=None)
@@ -78,7 +78,7 @@ class Functions:
                 raise PoisonError(item)
             if " outage " in item and self._witness.is_first(call, item):
                 self._witness.failures.update(list(call.items))
-                raise ConnectionError(item)
+                raise self._passing_error(call, item, seconds=7)
         results = [self._result(call, name, item) for name, item in call.items.items()]
         if self._witness.is_batched:
             return results
@@ -89,7 +89,7 @@ class Functions:
     def _result(self, call: Call, name: str, item: str):
         if " flaky " in item and self._witness.is_first(call, item):
             self._witness.failures[name] += 1
-            return ConnectionError(item)
+            return self._passing_error(call, item, seconds=None)
         if " bad " in item:
             return ValueError(item)
         call.done.add(name)
@@ -100,10 +100,16 @@ class Functions:
             return child.options(idempotency_key=f"{name}/child").output
         return result
 
+    def _passing_error(self, call: Call, item: str, seconds: int | None) -> Exception:
+        if not call.function.pauses:
+            return ConnectionError(item)
+        self._witness.note_pause(call, seconds or RETRY_DELAY)
+        return RetryAfter(seconds)
+
 
 def _options(function: Function) -> dict:
     return {
-        "retry_policy": RetryPolicy.fixed(max_attempts=100, delay=2),
+        "retry_policy": RetryPolicy.fixed(max_attempts=100, delay=RETRY_DELAY),
         "retry_if": lambda error: isinstance(error, ConnectionError),
         "max_concurrent": function.max_concurrent,
         "rate_limit": function.rate,

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from durable_queue import RateLimit
 
 LENGTH = 30
+RETRY_DELAY = 2
 REQUESTS = ("cancel", "force", "hold", "interrupt")
 VERBS = {
     "enqueue": 9,
@@ -31,6 +32,7 @@ class Function(NamedTuple):
         by_host: whether `limit_by` gives the host of an item.
         host_rate: a rate whose `key_of` gives that host.
         child: the name of the function whose outputs it returns.
+        pauses: whether its passing errors are `RetryAfter`.
     """
 
     name: str
@@ -45,6 +47,7 @@ class Function(NamedTuple):
     by_host: bool
     host_rate: RateLimit | None
     child: str
+    pauses: bool
 
 
 class Job(NamedTuple):
@@ -121,6 +124,8 @@ class Story:
             by_host=bool(max_concurrent or rate) and self._one(False, True),
             host_rate=self._one(*rates),
             child=child,
+            # Dice of its own keep the rest of each story as the tests have chosen it.
+            pauses=Random(f"pauses {self.seed} {name}").random() < 0.5,
         )
 
     def _step(self, verb: str) -> Step:

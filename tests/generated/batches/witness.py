@@ -41,7 +41,7 @@ class Call:
 
     @property
     def limited(self) -> tuple[str, str | None]:
-        """What `max_concurrent` and `rate_limit` count it for."""
+        """What `max_concurrent`, `rate_limit` and a pause count it for."""
         return self.function.name, host_of(min(self.items.values())) if self.function.by_host else None
 
 
@@ -73,6 +73,7 @@ class Witness:
         self._seen: set[tuple] = set()
         self._repeated: dict[int, set[Call]] = defaultdict(set)
         self._starts: dict[tuple, list[datetime]] = defaultdict(list)
+        self._paused_until: dict[tuple, float] = defaultdict(float)
 
     def demand(self, holds: object, law: str, evidence: object) -> None:
         if not holds:
@@ -101,6 +102,14 @@ class Witness:
         call = self._latest.get(name)
         is_done = call is not None and call.restarts == self.restarts and name in call.done
         return is_done and " parent " not in call.items[name]
+
+    def note_pause(self, call: Call, seconds: int) -> None:
+        """Take a `RetryAfter` that a call is about to raise or to return."""
+        # The queue hears of a thread's error only later, and may hand out other calls until then.
+        if call.function.form != "plain":
+            owner = call.life, call.limited
+            self._paused_until[owner] = max(self._paused_until[owner], self._clock.monotonic() + seconds)
+            self.reached["pause"] += 1
 
     def note_crash(self) -> None:
         with self._lock:
@@ -175,6 +184,8 @@ class Witness:
         names = [name for one in self._open for name in one.items]
         groups = [group for name in names if (group := self.story.job_of(name).options.get("group"))]
         self.demand(len(set(groups)) == len(groups), "S35.3 one task of each ordered group", self._open)
+        is_paused = self._clock.monotonic() < self._paused_until[call.life, call.limited]
+        self.demand(not is_paused, "S14.16 no call during a pause", call)
         if function.rate:
             self._judge_rate(call, function.rate, ("own", call.limited))
         if function.host_rate:

@@ -15,6 +15,7 @@ from durable_queue import (
     DurableQueue,
     DurableQueueError,
     ManualGate,
+    RetryAfter,
     RetryPolicy,
     RunState,
     StoredTask,
@@ -25,6 +26,7 @@ from durable_queue import (
 from durable_queue.encryption import Keys, new_key
 from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, FlakyStorage, crash
+from tests.generated.model.order.facts import demand
 from tests.generated.model.order.law import Witness
 from tests.generated.model.order.steps import ENDINGS, ENQUEUES, MINUTE, Act, New, Step
 from tests.generated.model.sides import Clock, OpenStorage
@@ -46,6 +48,7 @@ class Setting(NamedTuple):
     slots: int
     retention: int | None
     is_encrypted: bool
+    raises_retry_after: bool
 
 
 class Program:
@@ -66,6 +69,8 @@ class Program:
         self._ids = (f"t{number * 7919 % 10007}" for number in count(1))
         self._id_of: dict[str, str] = {}
         self._endings: dict[str, asyncio.Future[Act]] = {}
+        self._paused_until: dict[str, float] = {}
+        self._called_in_pause: list[str] = []
         self._uncommitted: tuple[Callable[[], None], Awaitable[Any]] | None = None
 
     async def open(self) -> None:
@@ -101,13 +106,17 @@ class Program:
         return self.queue.run_state is RunState.RUNNING
 
     def may_start(self, record: StoredTask) -> bool:
-        """Whether a task has a slot, and waits for no time, release or gate."""
+        """Whether a task has a slot, and waits for no time, release, gate or pause."""
         return (
             len(self._witness.listed.having(TaskStatus.RUNNING)) < self._setting.slots
             and (record.next_attempt_at is None or record.next_attempt_at <= self.clock.now())
             and not record.held
             and (record.type != "gated" or self.gate.is_open)
+            and not self._is_paused(record.type)
         )
+
+    def _is_paused(self, kind: str) -> bool:
+        return self.clock.monotonic() < self._paused_until.get(kind, 0)
 
     async def take(self, step: Step) -> tuple[list[Any], list[StoredTask]]:
         """Return the answer or the error of each act, and all tasks once the queue rests."""
@@ -117,6 +126,7 @@ class Program:
             self.clock.poll()
             await asyncio.wait([answers], timeout=0.002)
         await self.rest()
+        demand(not self._called_in_pause, "no call during a pause", f"{self._called_in_pause} has started")
         self._storage.clear()
         records = await self._second.get_tasks()
         self._id_of = {record.payload["name"]: record.id for record in records}
@@ -156,6 +166,7 @@ class Program:
                 await self.queue.start()
             case "crash" if self.is_started:
                 await crash(self.queue)
+                self._paused_until.clear()
                 self.queue = self._make_queue(self._storage)
             case "begin enqueue" if self._uncommitted is None:
                 release = self._slow_storage.gate("apply").release
@@ -231,17 +242,24 @@ class Program:
     def _function(self, kind: str):
         @task(type=kind, **_FUNCTIONS[kind])
         async def function(name: str, taken: Any = None) -> Any:
+            if self._is_paused(kind):
+                # An error that was raised here would only fail the task.
+                self._called_in_pause.append(name)
             with self._witness.watching(name, await self._second.get_tasks()):
                 if kind == "quick" or self.is_finishing:
                     return None
                 # It ignores a request to stop, so that a cancelled tree stays at work.
                 self._endings[name] = asyncio.get_running_loop().create_future()
-                return self._obey(await self._endings[name])
+                return self._obey(await self._endings[name], kind)
 
         return function
 
-    def _obey(self, act: Act) -> Any:
+    def _obey(self, act: Act, kind: str) -> Any:
         match act.verb:
+            case "raise" if self._setting.raises_retry_after:
+                self._paused_until[kind] = self.clock.monotonic() + MINUTE
+                self._witness.reached["pause"] += 1
+                raise RetryAfter(MINUTE)
             case "raise":
                 raise OSError(act.target)
             case "postpone":

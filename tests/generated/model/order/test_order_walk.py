@@ -14,6 +14,7 @@ pytestmark = pytest.mark.slow
 
 CASES = (
     *VERBS,
+    "pause",
     "start of a child",
     "start beside another group",
     "start after a dead parent",
@@ -40,7 +41,7 @@ def go(seeds, database):
 
 
 def test_functions_get_their_calls_in_order_whatever_else_happens():
-    """S32.1, S32.2, S32.3, S32.5, S32.6, S32.7."""
+    """S14.16, S32.1, S32.2, S32.3, S32.5, S32.6, S32.7."""
     # The last three retry a parent behind an earlier task, which is rare.
     reached = go([*range(28), 81, 85, 121], memory)
 

@@ -35,7 +35,10 @@ class Walk:
         self.broken: str | None = None
         choose = Random(f"setting {seed}").choice
         self._setting = Setting(
-            choose([1, 3, 9, 9]), choose([None, 5 * MINUTE]), choose([False, False, True])
+            choose([1, 3, 9, 9]),
+            choose([None, 5 * MINUTE]),
+            choose([False, False, True]),
+            raises_retry_after=seed % 4 == 3,
         )
         self._lines = [f"Walk {seed} with {self._setting}"]
 
