@@ -278,6 +278,11 @@ class Oracle:
         times += [self.now + (end - self.elapsed) for end in self.pauses.values()]
         return min((time for time in times if time is not None and time > self.now), default=None)
 
+    def paused_until(self, item: Item) -> datetime | None:
+        """S15.7: return the end of the pause that a task waits for; None if it has expired, or is not due before."""
+        end = self._end_of_pause(item.node)
+        return end if end > max(self.now, item.due or self.now) and item not in self._overdue() else None
+
     def _end_of_pause(self, node: Node) -> datetime:
         """S14.16: by the monotonic clock, so it moves when the clock is set."""
         return self.now + (self.pauses.get((node.type, node.lane), self.elapsed) - self.elapsed)

@@ -19,6 +19,7 @@ from durable_queue import (
     ManualGate,
     QueueStorage,
     RateLimit,
+    ReasonKind,
     RetryAfter,
     RunState,
     StorageError,
@@ -528,6 +529,7 @@ class Side:
             agree(_starts(announced), _starts(self.oracle.events))
         agree(sorted(self._at_work), sorted(self.oracle.running))
         await self._check_handlers()
+        await self._check_pauses()
         await self.secrecy.check(self.storage.inner)
         state = RunState.PAUSED if self.oracle.is_paused and not self._is_outdated else RunState.RUNNING
         agree(self.queue.run_state, RunState.IDLE if is_stopped else state)
@@ -578,6 +580,23 @@ class Side:
                 agree(results, self.oracle.dependency_results(task.id))
             if item.has_started and (item.steps or self.storage.has_steps):
                 agree(await self.storage.get_step_names(task), list(item.steps))
+
+    async def _check_pauses(self) -> None:
+        """S14.16, S15.7: `explain` names a pause for each task that waits for one, and for no other."""
+        # Explanations are slow, so only the types that have had a pause are asked about.
+        types = {type_ for type_, _ in self.oracle.pauses}
+        for task in self.records:
+            item = self.oracle.items[task.id]
+            if item.node.type not in types or item.status not in ("pending", "retryScheduled"):
+                continue
+            reasons = (await self.queue.explain(task.id)).reasons
+            # The key of a task that takes outputs need not be known until it could start (S14.13).
+            lacks_key = item.node.type == "limited" and item.inputs and task.limit_key is None
+            found = [(one.kind, one.is_for_key, one.until) for one in reasons if one.is_pause]
+            if found or not lacks_key or reasons[0].kind is ReasonKind.NEXT:
+                end = self.oracle.paused_until(item)
+                expected = [(ReasonKind.RATE, item.node.type == "limited", end)] if end else []
+                agree(found, expected, f"the pause of {task.id}: ")
 
     async def _work_on(self, instance: Any, context: TaskContext) -> object:
         [number] = attrs.astuple(instance)
