@@ -198,11 +198,14 @@ def _reason(obstacle: Obstacle, now: datetime, parts: ClientParts | Parts) -> Ex
     until = (
         None if obstacle.until == math.inf else later(now, timedelta(microseconds=obstacle.until - monotonic))
     )
+    # The retry of the throttled task is due at exactly `ends_at`. That is the end unless the clock has been set since.
+    if until and obstacle.pause and abs(until - obstacle.pause.ends_at) < timedelta(seconds=1):
+        until = obstacle.pause.ends_at
     return ExplanationReason(
         kind=ReasonKind(obstacle.kind),
         name=obstacle.name,
         count=obstacle.most,
-        until=obstacle.pause.ends_at if obstacle.pause else until,
+        until=until,
         is_for_key=obstacle.is_for_key,
         is_pause=obstacle.pause is not None,
         closed_by=gate and parts.limiter.closings.frequent_closer(gate),

@@ -279,9 +279,10 @@ class Oracle:
         return min((time for time in times if time is not None and time > self.now), default=None)
 
     def paused_until(self, item: Item) -> datetime | None:
-        """S15.7: return the end of the pause that a task waits for; None if it has expired, or is not due before."""
+        """S15.7: return the end of the pause that a task waits for; None if it has expired, or is due later."""
         end = self._end_of_pause(item.node)
-        return end if end > max(self.now, item.due or self.now) and item not in self._overdue() else None
+        is_waited_for = end > self.now and end >= (item.due or self.now)
+        return end if is_waited_for and item not in self._overdue() else None
 
     def _end_of_pause(self, node: Node) -> datetime:
         """S14.16: by the monotonic clock, so it moves when the clock is set."""
