@@ -9,7 +9,7 @@ from functools import partial
 from durable_queue.postgres import _schema
 from durable_queue.postgres._client import Client
 from durable_queue.postgres._storage import PostgresQueueStorage
-from durable_queue.storage._under_way import CallsUnderWay
+from durable_queue.storage import CallsUnderWay
 
 
 async def reader_of(storage: PostgresQueueStorage) -> PostgresQueueStorage | None:
