@@ -109,6 +109,17 @@ async def test_the_length_of_the_pause(queue, given, wait):
 
 
 @memory_only
+async def test_the_pause_that_is_left_to_the_policy_grows_with_the_attempts(queue, clock):
+    """S14.17."""
+    policy = RetryPolicy.exponential(max_attempts=3, initial_delay=MINUTE)
+    task_id = await submit(queue, raising(RetryAfter()), retry_policy=policy)
+    await queue.drain()
+    await advance(queue, clock, MINUTE)
+
+    assert (await queue.get_task(task_id)).next_attempt_at == IN_A_MINUTE + 2 * MINUTE
+
+
+@memory_only
 @pytest.mark.parametrize("given", [0, -3, -SECOND])
 async def test_a_number_can_ask_for_no_wait(queue, given):
     """S14.17: the retries bound it."""
@@ -151,6 +162,19 @@ async def test_with_limit_by_only_the_key_of_the_task_waits(queue, clock):
     assert server.calls[6:] == [0, 1]
 
 
+@memory_only
+async def test_the_end_of_the_pause_of_a_key_starts_its_tasks(queue, clock):
+    """S14.16: the throttled task has no retry whose timer would wake the queue."""
+    server = Server({0: RetryAfter(60)})
+    queue.register(Work, server, max_concurrent=1, limit_by=lambda work: "host")
+    await queue.enqueue_all([Work(0), Work(1)])
+    await run_all(queue)
+    assert server.calls == [0]
+
+    await advance(queue, clock, MINUTE)
+    assert server.calls == [0, 1]
+
+
 async def test_explain_names_the_pause(queue):
     """S14.16: also for the throttled task, whose label is still that of a retry."""
     queue.register(Work, Server({0: RetryAfter(60)}), retries=1)
@@ -188,10 +212,11 @@ async def test_the_longest_pause_counts(make_queue, clock, seconds):
     assert len(calls) == 4
 
 
-async def test_a_task_that_is_claimed_already_is_not_called(make_queue, clock):
+@pytest.mark.parametrize("options", [{}, {"limit_by": lambda work: "host", "max_concurrent": 2}])
+async def test_a_task_that_is_claimed_already_is_not_called(make_queue, clock, options):
     """S14.16: its attempt does not count."""
     queue, server = make_queue(max_concurrent_tasks=2), Server({0: RetryAfter(60)})
-    queue.register(Work, server, retries=1)
+    queue.register(Work, server, retries=1, **options)
     _, claimed = await queue.enqueue_all([Work(0), Work(1)])
     await run_all(queue)
 
@@ -242,7 +267,7 @@ async def test_the_last_attempt_fails_without_that_warning(queue, caplog):
 @pytest.mark.parametrize(("other", "status"), [(RetryAfter(10), "retryScheduled"), (KeyError(), "failed")])
 async def test_a_group_pauses_and_is_left_to_retry_if_if_it_has_another_error(queue, other, status):
     """S14.17."""
-    group = ExceptionGroup("requests", [other, RetryAfter(60)])
+    group = ExceptionGroup("requests", [other, RetryAfter(60), other])
     task_id = await submit(queue, raising(group), retries=1, retry_if=lambda _: False)
     await queue.drain()
 
@@ -311,6 +336,18 @@ async def test_ended_pauses_are_forgotten(queue, clock, monkeypatch):
         await advance(queue, clock, SECOND)
 
     assert len(engine_of(queue).limiter.pauses._pauses) <= 4
+
+
+@memory_only
+async def test_a_pause_that_has_not_ended_is_not_forgotten(queue, monkeypatch):
+    """S14.16: however many other hosts ask for one."""
+    monkeypatch.setattr(pauses, "PRUNE_THRESHOLD", 4)
+    server = Server({number: RetryAfter(60) for number in range(10)})
+    queue.register(Work, server, max_concurrent=1, limit_by=lambda work: work.n)
+    await queue.enqueue_all([Work(number) for number in [*range(10), 0]])
+    await run_all(queue)
+
+    assert server.calls == [*range(10)]
 
 
 @pytest.mark.medium
