@@ -384,6 +384,17 @@ def test_a_traceback_ends_with_the_cause():
     assert pickle.loads(pickle.dumps(error.__notes__)) == error.__notes__
 
 
+def test_the_cause_is_the_call_that_has_failed_and_not_one_that_takes_its_output():
+    """S30.26."""
+    world.broken.add(1)
+    function = task(score)
+    with pytest.raises(TaskFailedError) as raised:
+        run(function.bind(function.bind(1).output), MemoryQueueStorage(), tasks=[function])
+
+    last = "".join(traceback.format_exception(raised.value)).splitlines()[-1]
+    assert last == "The cause: score(1) failed with ValueError"
+
+
 def test_the_cause_has_the_text_that_the_queue_has_worded():
     """S30.26."""
     spoil(ROWS)

@@ -123,6 +123,14 @@ def test_equal_calls_count_once_if_they_are_cached():
     assert answer["mail"].reasons == {"the function has no cache": 2}
 
 
+def test_each_of_two_equal_hits_gives_its_result_to_the_next_call():
+    """S30.25: a list may have the same row twice."""
+    storage = MemoryQueueStorage()
+    run(sizes("aa"), storage)
+
+    assert counts(plan(sizes("aa"), storage)) == {"digest": (1, 0, 0), "total": (1, 0, 0)}
+
+
 def test_an_edit_is_named():
     """S30.25."""
     storage = MemoryQueueStorage()
@@ -156,6 +164,32 @@ def test_a_parent_is_one_call_until_it_has_run(store, capsys):
     assert capsys.readouterr().err == ""
     run(mail_all.bind("abc"), store)
     assert world.taken() == ["b"]
+
+
+def test_the_text_names_a_parent_that_waits_for_its_input():
+    """S30.24."""
+
+    @task
+    def addresses() -> str:
+        return "abc"
+
+    answer = plan(mail_all.bind(addresses.bind().output), "run.db", tasks=[addresses, mail_all, mail])
+
+    assert counts(answer)["mail_all"] == (0, 0, 1)
+    assert "mail_all may make further calls" in str(answer)
+
+
+def test_it_does_not_announce_that_the_run_begins_anew(capsys):
+    """S30.24: nothing has begun."""
+    storage = MemoryQueueStorage()
+    world.broken.add("a")
+    fails(mail_all.bind("a"), storage)
+    newer = task(mail_all.__wrapped__, version=2)
+
+    assert counts(plan(newer.bind("a"), storage, tasks=[newer, mail])) == {"mail_all": (0, 1, 0)}
+    assert capsys.readouterr().err == ""
+    run(newer.bind("a"), storage, tasks=[newer, mail])
+    assert "Beginning anew" in capsys.readouterr().err
 
 
 def test_the_text_names_an_edit_that_the_run_would_ignore():
