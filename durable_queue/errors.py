@@ -291,7 +291,8 @@ class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
 
     Args:
         seconds: a number, a timedelta, or the text of a ``Retry-After`` header, which may be an HTTP date. The pause is
-            the wait of the retry policy if this is None, or a text that is unreadable or asks for no wait.
+            the wait of the retry policy if this is None, an unreadable text, a past date or the text "0".
+            The number 0 gives no pause.
 
     Attributes:
         seconds: the length of the pause; None if it was given as a date, or is left to the policy.
@@ -322,7 +323,7 @@ class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
 
     def __str__(self) -> str:
         return "the server has asked for a pause" + (
-            "" if self.seconds is None else f" of {self.seconds:g} s"
+            "" if self.seconds is None else f" of {self.seconds:.10g} s"
         )
 
 

@@ -15,6 +15,7 @@ class FunctionPlan:
 
     Attributes:
         cached: how many calls would not run. Their result is in the cache, or an unfinished run is done with them.
+            This includes an interrupted call that waits for a manual retry.
         to_run: how many calls would run. For a batched function these are items. Retries are not counted.
         unknown: how many calls have to wait for a call that would run. They may then be cached, or run.
         reasons: for each reason, how many of the calls would run because of it. The wording may change.

@@ -127,8 +127,8 @@ def plan(
     """Return what `run` would do with the same arguments, by function. Print it to see how many calls would run.
 
     No task function is called, so the calls that a function makes when it runs are not counted. Nothing is written or
-    created, and another process may be running the script meanwhile. Only an adapter of your own is opened as `run`
-    would open it. A `ForwardingStorage` is bypassed.
+    created, and another process may be running the script meanwhile. Its running calls then count as interrupted.
+    A storage adapter of your own is opened as usual, so it may create its tables. A `ForwardingStorage` is bypassed.
 
     Raises:
         QueueStateError: `run` would refuse the call, for example because the storage has an unfinished run of another.

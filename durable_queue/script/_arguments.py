@@ -73,7 +73,7 @@ def _check_options(
         raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
     for name, reason in _REFUSED_OPTIONS.items():
         if options.get(name) is not None and options[name] is not False:
-            raise TypeError(f"run takes no {name}, because {reason}")
+            raise TypeError(f"{verb} takes no {name}, because {reason}")
     if given := options.keys() - _REFUSED_OPTIONS.keys():
         of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
         check_keywords(given, {"fresh", "give_up_after", "progress", *of_queue}, verb)

@@ -1,4 +1,4 @@
-"""Has the printed error of a run end with its cause. Python prints the cause first, where it scrolls out of sight."""
+"""Repeats the cause of a failed run in the last line of its traceback, because Python prints the cause first."""
 
 from __future__ import annotations
 

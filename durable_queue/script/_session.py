@@ -38,7 +38,7 @@ from durable_queue.script._messages import Messages, say
 from durable_queue.script._progress import Progress, Tick, showing
 from durable_queue.script._record import Record, with_cache_by_in
 from durable_queue.script._stored_run import StoredRun, has_finished
-from durable_queue.script._streaks import Streaks, is_refused
+from durable_queue.script._streaks import Streaks, has_bad_value
 from durable_queue.script._waiting import Waiting
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -155,7 +155,11 @@ class Session:
         if going_on is None:
             return program, []
         unsafe = list(filter(going_on.run.needs_manual_retry, going_on.run.tasks.values()))
-        return program, [*going_on.not_taken_up, *([self._messages.manual_retry(unsafe)] if unsafe else [])]
+        # Without the lock, a call that is running now looks like one that was interrupted.
+        remarks = (
+            [f"Unless the script is running now: {self._messages.manual_retry(unsafe)}"] if unsafe else []
+        )
+        return program, [*going_on.not_taken_up, *remarks]
 
     def foresee(self) -> list[tuple[StoredTask, Foreseen | None]]:
         """Return each stored call with what it would find in the cache; None if that is not known yet."""
@@ -193,7 +197,7 @@ class Session:
             warn_of_renames(queue, self._registry, sorted(new), oldest[0])
         has_returned = self._has_last_run_returned(oldest)
         if oldest and self._streaks.is_default:
-            self._allow_for_last_refusals()
+            self._allow_for_last_bad_values()
         record = program.new_record()
         record.with_cache_by = sorted(known | new)
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
@@ -257,13 +261,13 @@ class Session:
             # The storage's own error advises a standby, which `run` refuses.
             raise self._messages.in_use(self._queue.consumer()) from None
 
-    def _allow_for_last_refusals(self) -> None:
-        refused = list(filter(is_refused, self._queue.get_tasks(status=TaskStatus.FAILED)))
+    def _allow_for_last_bad_values(self) -> None:
+        failed = list(filter(has_bad_value, self._queue.get_tasks(status=TaskStatus.FAILED)))
         others = set(TaskStatus) - {TaskStatus.FAILED}
-        for function in {task.type for task in refused}:
+        for function in {task.type for task in failed}:
             # If all its calls have failed, no good row is behind them.
             if self._queue.get_tasks(type=function, status=others, limit=1):
-                self._streaks.allow_for([task for task in refused if task.type == function])
+                self._streaks.allow_for([task for task in failed if task.type == function])
 
     def _has_last_run_returned(self, oldest: list[StoredTask]) -> bool:
         run = StoredRun(oldest, self._registry)
@@ -398,7 +402,7 @@ class Session:
                 say(line)
         try:
             ending = Ending(run, self._queue, self._messages, not_taken_up)
-            for task in self._streaks.fatal.values():
+            if task := next(iter(self._streaks.fatal.values()), None):
                 raise ending.given_up(task, self._streaks.advice(task.type))
             ending.report()
         except (QueueStateError, TaskFailedError) as error:
@@ -414,7 +418,7 @@ class Session:
         try:
             tick()
             self._waiting.until_idle(tick, self._explain_wait)
-            while self._streaks.fatal and not self._gives_up():
+            while self._streaks.fatal and not self._settle_streaks():
                 self._waiting.until_idle(tick, self._explain_wait)
         except KeyboardInterrupt:
             # Before any other call: the failures that the signal causes must not count against their tasks.
@@ -429,8 +433,8 @@ class Session:
             raise
         tick()
 
-    def _gives_up(self) -> bool:
-        """Return whether a streak of failures ends the run, now that the running calls have ended."""
+    def _settle_streaks(self) -> bool:
+        """Let the functions go on that need not be given up after all, and return whether a streak ends the run."""
         streaks, found = self._streaks, self.foresee()
         with_results = {task.type for task, seen in found if has_finished(task) or (seen and seen.hit)}
         has_calls_left = any(seen is None or seen.reason for _, seen in found)

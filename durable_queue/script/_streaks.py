@@ -6,6 +6,9 @@ starts any more. The session then waits for the running calls, and either raises
 With retries, a call fails for good only long after its first failure, and all other rows would be sent meanwhile. So
 the calls that wait for a retry are *doubtful*. Once they could make the streak too long, their function gets only as
 many slots as it has doubtful calls that are due. Those calls are the oldest, and so they take the slots.
+
+The retries of bad rows tend to come together, even if the rows are far apart in the list. So a task is *excused*, and
+counts no more, once the function has succeeded while that task waited for a retry.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from durable_queue.script._internals import Internals
 from durable_queue.script._stored_run import has_finished
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
-MOST_REFUSED = 10
+MOST_BAD_VALUES = 10
 """After how many calls whose results cannot be stored a run gives up by default."""
 
 
@@ -41,21 +44,24 @@ class Streaks:
     def __init__(self, most: float | None, internals: Internals) -> None:
         self.fatal: dict[str, StoredTask] = {}
         self.is_default = most is None
-        self._most, self._internals = MOST_REFUSED if most is None else most, internals
+        self._most, self._internals = MOST_BAD_VALUES if most is None else most, internals
         self._failed: defaultdict[str, set[str]] = defaultdict(set)
         self._last_success: dict[str, str | None] = {}
-        self._refused_before: Counter[str] = Counter()
+        self._bad_values_before: Counter[str] = Counter()
         # By function, when the retry of each doubtful call is due.
         self._doubtful: defaultdict[str, dict[str, datetime]] = defaultdict(dict)
+        # By function and task, the doubtful call that the task was last part of. Retries may be batched anew.
+        self._last_calls: defaultdict[str, dict[str, str]] = defaultdict(dict)
+        self._excused: set[str] = set()
         # By function, while it is held to its doubtful calls: the timer for the next of them, if there is one.
         self._timers: dict[str, TimerHandle | None] = {}
 
-    def allow_for(self, refused: Sequence[StoredTask]) -> None:
+    def allow_for(self, failed: Sequence[StoredTask]) -> None:
         """Let the streak of a function be longer by its results that the last run could not store.
 
         Otherwise ten bad rows at the top of a list would end every start before it reaches the others.
         """
-        self._refused_before.update(task.type for task in refused)
+        self._bad_values_before.update(task.type for task in failed)
 
     def note_outcome(self, task: StoredTask, call: str | None) -> None:
         """Count the end of an attempt, before the claims of the same write.
@@ -69,27 +75,44 @@ class Streaks:
             # A hit does not show that the function still works.
             if self.is_default or not task.skipped:
                 self.note_success(function, call)
-        elif not self._counts(task, call):
-            return
-        elif task.status is TaskStatus.FAILED:
-            self._doubtful[function].pop(call or task.id, None)
-            self._failed[function].add(call or task.id)
-            if len(self._failed[function]) >= self._most + self._refused_before[function]:
+        elif self.is_default:
+            if call is not None and has_bad_value(task) and function not in self._last_success:
+                self._note_failure(task, call)
+        elif call is not None and call == self._last_success.get(function):
+            # A batch with a good item has not failed.
+            self._excused.add(task.id)
+        elif task.id not in self._excused:
+            self._note_failure(task, call or task.id)
+
+    def _note_failure(self, task: StoredTask, call: str) -> None:
+        function = task.type
+        self._doubtful[function].pop(self._last_calls[function].get(task.id, call), None)
+        if task.status is TaskStatus.FAILED:
+            self._failed[function].add(call)
+            if len(self._failed[function]) >= self._most + self._bad_values_before[function]:
                 self.fatal[function] = task
                 self._internals.hold_back_all(is_on=True)
-            self._limit_to_doubtful(function)
-        elif task.status is TaskStatus.RETRY_SCHEDULED and task.next_attempt_at and _may_fail_for_good(task):
-            self._doubtful[function][call or task.id] = task.next_attempt_at
-            self._limit_to_doubtful(function)
+        elif task.next_attempt_at and self._is_doubtful(task):
+            self._last_calls[function][task.id] = call
+            self._doubtful[function][call] = task.next_attempt_at
+        self._limit_to_doubtful(function)
 
-    def _counts(self, task: StoredTask, call: str | None) -> bool:
-        if self.is_default:
-            return call is not None and is_refused(task) and task.type not in self._last_success
-        # A batch with a good item has not failed.
-        return call is None or call != self._last_success.get(task.type)
+    def _is_doubtful(self, task: StoredTask) -> bool:
+        pauses = self._internals.limiter.pauses
+        return (
+            task.status is TaskStatus.RETRY_SCHEDULED
+            and not task.is_postponed
+            and task.retry_policy.max_attempts != ENDLESS
+            # A pause keeps the new rows back by itself, and with `limit_by` it must not stop the other keys.
+            and not (pauses and pauses.keeps_back(task))
+        )
 
     def note_success(self, function: str, call: str | None = None) -> None:
-        """End the streak of a function. One that is too long ends only by default, or by a batch that is in it."""
+        """End the streak of a function.
+
+        With `give_up_after`, a streak that is already too long stays, unless this success is an item of one of its
+        batches.
+        """
         self._last_success[function] = call
         if self.is_default or function not in self.fatal or call in self._failed[function]:
             self._failed.pop(function, None)
@@ -99,6 +122,7 @@ class Streaks:
         """Do not give up on a function now."""
         if self.fatal.pop(function, None) is not None and not self.fatal:
             self._internals.hold_back_all(is_on=False)
+        self._excused.update(self._last_calls.pop(function, ()))
         if self._doubtful.pop(function, None):
             self._limit_to_doubtful(function)
 
@@ -110,7 +134,7 @@ class Streaks:
         if times and len(times) + len(self._failed[function]) >= self._most:
             now, again = clock.now(), partial(self._limit_to_doubtful, function)
             later = [time for time in times if time > now]
-            self._timers[function] = clock.call_later(min(later) - now, again) if later else None
+            self._timers[function] = clock.call_at(min(later), again) if later else None
             self._internals.limit(function, len(times) - len(later))
         elif was_limited:
             self._internals.limit(function, None)
@@ -120,7 +144,7 @@ class Streaks:
         calls = describe_count(len(self._failed[function]), "call")
         if self.is_default:
             return (
-                f"The run has stopped early, because it could store no result of this function in {calls}. "
+                f"The run has stopped early, because {calls} of this function returned what cannot be stored. "
                 "Fix the cause, and run the script again. To go on after such failures, pass give_up_after=math.inf."
             )
         return (
@@ -129,10 +153,6 @@ class Streaks:
         )
 
 
-def is_refused(task: StoredTask) -> bool:
+def has_bad_value(task: StoredTask) -> bool:
     """Whether a task has failed because of a value that cannot be stored or decoded."""
     return task.status is TaskStatus.FAILED and kind_of(task.last_failure) == "payload"
-
-
-def _may_fail_for_good(task: StoredTask) -> bool:
-    return task.retry_policy.max_attempts != ENDLESS and not task.is_postponed

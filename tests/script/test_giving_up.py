@@ -12,6 +12,7 @@ import pytest
 from durable_queue import (
     FakeQueueClock,
     MemoryQueueStorage,
+    RateLimit,
     RetryAfter,
     TaskCancelledError,
     TaskContext,
@@ -212,6 +213,63 @@ def test_new_rows_wait_while_the_retries_of_a_streak_are_open(slots, most_rows, 
     given_up(function, give_up_after=3, clock=FakeQueueClock(), max_concurrent_tasks=slots)
 
     assert 3 <= len(set(world.calls)) <= most_rows
+
+
+@pytest.mark.parametrize("batches", [False, True])
+@pytest.mark.parametrize("rate", [None, RateLimit(10, per=60)])
+def test_scattered_bad_rows_are_no_streak_although_their_retries_come_together(rate, batches):
+    """S30.22."""
+    bad = ROWS[1:-1:3]
+    world.broken.update(bad)
+    function = task(batched(2)(scores) if batches else score, retries=3, rate_limit=rate)
+
+    options = {"give_up_after": 3, "clock": FakeQueueClock(), "random_fraction": lambda: 0.5}
+    found = results(function, MemoryQueueStorage(), **options)
+    assert found == [None if row in bad else row for row in ROWS]
+
+
+def test_an_outage_after_scattered_bad_rows_is_a_streak():
+    """S30.22."""
+    world.broken.update([0, 2, 4, *ROWS[6:]])
+    options = {"give_up_after": 3, "clock": FakeQueueClock(), "random_fraction": lambda: 0.5}
+    error = given_up(task(score, retries=3), **options)
+
+    assert max(world.calls) == error.task.payload["row"] == 8
+
+
+def test_retries_that_are_merged_anew_leave_no_slot_to_new_rows():
+    """S30.22: the retries of the first two calls share a call from then on."""
+    clock = FakeQueueClock()
+    began = clock.now()
+
+    # All retries are due at whole minutes.
+    @task(retries=5, retry_delay=lambda error: 60 - (clock.now() - began).total_seconds() % 60)
+    @batched(2)
+    def embed(rows: list[int]) -> list[int]:
+        world.calls.extend(rows)
+        raise ConnectionError
+
+    # The first rows become ready one by one, and the others when the streak has begun.
+    calls = [embed.bind(row).options(delay=min(row, 3)) for row in ROWS]
+    with pytest.raises(TaskFailedError, match="stopped early"):
+        run(calls, MemoryQueueStorage(), tasks=[embed], give_up_after=3, clock=clock)
+    assert max(world.calls) < 8
+
+
+def test_the_pauses_of_some_keys_do_not_keep_back_the_other_keys():
+    """S30.22, S14.16."""
+    clock, times = FakeQueueClock(), []
+
+    @task(retries=1, limit_by=lambda row: f"host {row}", max_concurrent=1)
+    def fetch(row: int) -> int:
+        if row < 3 and TaskContext.current().attempt == 1:
+            raise RetryAfter(3600)
+        times.append((row, clock.now()))
+        return row
+
+    began = clock.now()
+    results(fetch, MemoryQueueStorage(), range(4), give_up_after=3, clock=clock)
+    assert times[0] == (3, began)
 
 
 @pytest.mark.parametrize("retries", [1, math.inf])

@@ -179,6 +179,16 @@ def test_the_text_names_a_parent_that_waits_for_its_input():
     assert "mail_all may make further calls" in str(answer)
 
 
+def test_the_output_of_a_response_is_no_further_call():
+    """S30.24: the responses of some language models have an attribute of that name."""
+
+    @task
+    def ask(text: str) -> str:
+        return Mock(output=text).output
+
+    assert "further calls" not in str(plan(ask.bind("a"), "run.db", tasks=[ask]))
+
+
 def test_it_does_not_announce_that_the_run_begins_anew(capsys):
     """S30.24: nothing has begun."""
     storage = MemoryQueueStorage()

@@ -71,7 +71,7 @@ class Program:
     def may_make_calls(self, function: str) -> bool:
         """Whether the code of a function or of its helpers has a word with which a task makes further tasks."""
         outline = self.outlines.get(function)
-        return outline is None or not outline.attributes.isdisjoint({"bind", "spawn", "output", "output_or"})
+        return outline is None or not outline.attributes.isdisjoint({"bind", "spawn"})
 
     def new_policies(self, tasks: Iterable[StoredTask], record: Record) -> dict[str, RetryPolicy]:
         """Return, by id, the new retry policy of each task whose function has declared another than it does now."""
