@@ -50,7 +50,7 @@ class Streaks:
         self._bad_values_before: Counter[str] = Counter()
         # By function, when the retry of each doubtful call is due.
         self._doubtful: defaultdict[str, dict[str, datetime]] = defaultdict(dict)
-        # By function and task, the doubtful call that the task was last part of. Retries may be batched anew.
+        # By function and task, the last call after which the task waited for a retry. Retries may be batched anew.
         self._last_calls: defaultdict[str, dict[str, str]] = defaultdict(dict)
         self._excused: set[str] = set()
         # By function, while it is held to its doubtful calls: the timer for the next of them, if there is one.
@@ -92,20 +92,16 @@ class Streaks:
             if len(self._failed[function]) >= self._most + self._bad_values_before[function]:
                 self.fatal[function] = task
                 self._internals.hold_back_all(is_on=True)
-        elif task.next_attempt_at and self._is_doubtful(task):
+        elif task.status is TaskStatus.RETRY_SCHEDULED and task.next_attempt_at and not task.is_postponed:
             self._last_calls[function][task.id] = call
-            self._doubtful[function][call] = task.next_attempt_at
+            if task.retry_policy.max_attempts != ENDLESS and not self._is_key_paused(task):
+                self._doubtful[function][call] = task.next_attempt_at
         self._limit_to_doubtful(function)
 
-    def _is_doubtful(self, task: StoredTask) -> bool:
+    def _is_key_paused(self, task: StoredTask) -> bool:
+        """Whether a task waits for the pause of its key of `limit_by`, which must not keep back the other keys."""
         pauses = self._internals.limiter.pauses
-        return (
-            task.status is TaskStatus.RETRY_SCHEDULED
-            and not task.is_postponed
-            and task.retry_policy.max_attempts != ENDLESS
-            # A pause keeps the new rows back by itself, and with `limit_by` it must not stop the other keys.
-            and not (pauses and pauses.keeps_back(task))
-        )
+        return task.limit_key is not None and pauses is not None and pauses.keeps_back(task)
 
     def note_success(self, function: str, call: str | None = None) -> None:
         """End the streak of a function.

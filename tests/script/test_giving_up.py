@@ -256,6 +256,34 @@ def test_retries_that_are_merged_anew_leave_no_slot_to_new_rows():
     assert max(world.calls) < 8
 
 
+def test_scattered_keys_that_are_always_throttled_are_no_streak():
+    """S30.22."""
+
+    @task(retries=1, limit_by=lambda row: f"host {row}", max_concurrent=1)
+    def fetch(row: int) -> int:
+        if row % 3 == 0:
+            raise RetryAfter(60)
+        return row
+
+    found = results(fetch, MemoryQueueStorage(), give_up_after=3, clock=FakeQueueClock())
+    assert found == [row if row % 3 else None for row in ROWS]
+
+
+def test_failures_during_a_short_pause_keep_back_the_new_rows():
+    """S30.22: their retries come long after the pause has ended."""
+
+    @task(retries=1, retry_delay=lambda error: 60)
+    async def fetch(row: int) -> int:
+        world.calls.append(row)
+        # All four calls have begun when the first one asks for the pause.
+        while len(world.calls) < 4:  # noqa: ASYNC110 - no time passes
+            await asyncio.sleep(0)
+        raise RetryAfter(1) if row == 0 else ConnectionError
+
+    given_up(fetch, give_up_after=3, clock=FakeQueueClock(), max_concurrent_tasks=4)
+    assert max(world.calls) == 3
+
+
 def test_the_pauses_of_some_keys_do_not_keep_back_the_other_keys():
     """S30.22, S14.16."""
     clock, times = FakeQueueClock(), []
