@@ -25,7 +25,7 @@ from durable_queue import (
     task,
 )
 from durable_queue.testing import simulate
-from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 from tests.script import world
 
 
@@ -227,6 +227,28 @@ def test_an_interrupted_call_runs_again_unless_it_must_not(store, caplog):
         with suppress(TaskFailedError):
             run(calls, store)
         assert len(world.taken()) == expected[1]
+
+
+def test_an_interrupted_call_with_an_effect_marker_is_done():
+    """S30.24: the marker is in the user's database, and not in the copy."""
+
+    @task(rerun_interrupted=False)
+    def pay(customer: str) -> int:
+        with closing(sqlite3.connect("shop.db", timeout=60)) as db, db:
+            SqliteEffects(db).done(TaskContext.current(), result=1)
+        sys.exit()
+
+    @task(cache=True)
+    def receipt(paid: int) -> int:
+        return paid
+
+    call, options = receipt.bind(pay.bind("a").output), {"tasks": [pay, receipt]}
+    fails(call, SqliteQueueStorage("shop.db", shared=True), **options)
+    answer = plan(call, SqliteQueueStorage("shop.db", shared=True), **options)
+
+    assert counts(answer) == {"pay": (1, 0, 0), "receipt": (0, 1, 0)}
+    assert "It is not retried" not in str(answer)
+    assert run(call, SqliteQueueStorage("shop.db", shared=True), **options) == 1
 
 
 @pytest.mark.parametrize("first", [mail_all.bind("ab"), upload.bind()], ids=["calls", "steps"])
