@@ -12,6 +12,7 @@ from typing import Any, cast
 from durable_queue._core.failures import is_all
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Owner
+from durable_queue._engine.attempts.errors import end_of_pause
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.limits.limiter import Start
@@ -152,6 +153,13 @@ class BatchedAttempt(Attempt):
             # The calls that the function has bound may be in the result of any item.
             call.taken, self._backend.taken = self._backend.taken, ()
             call.end()
+        self._begin_pauses(call)
+
+    def _begin_pauses(self, call: SharedCall[BatchedAttempt]) -> None:
+        # The other members hear of their errors only in the next turn of the loop. Another call could begin before.
+        for member in filter(call.has_failed, call.positions):
+            if ends_at := end_of_pause(member.task, call.result_of(member), self._services.clock.now()):
+                self._services.limiter.pause(member.task, ends_at)
 
     def _begin_call(self, subprocesses: object) -> Any:
         """Count as being called from now on, and return the item."""

@@ -272,3 +272,26 @@ async def test_a_pause_holds_back_the_next_call_and_splits_nothing(new_shop, clo
     await advance(shop.queue, clock, 60)
     assert shop.calls == [[0, 1], [0, 1], [2, 3], [4, 5]]
     assert [(await shop.queue.get_task(one)).attempts for one in ids] == [2, 2, 1, 1, 1, 1]
+
+
+@atomic_only
+@pytest.mark.parametrize("throttled", [0, 1])
+async def test_a_pause_in_the_list_holds_back_the_next_call(make_queue, clock, throttled):
+    """S14.16, S35.4: the pause begins when the call returns, whichever of its items asks for it."""
+    calls = []
+
+    @task(retries=1)
+    @batched(9)
+    async def ask(numbers: list[int], model: str) -> list[int | RetryAfter]:
+        calls.append(list(numbers))
+        return [RetryAfter(60) if one == throttled and len(calls) == 1 else one for one in numbers]
+
+    queue = make_queue(tasks=[ask], max_concurrent_tasks=2)
+    # With other arguments, the second call is ready in the same turn of the event loop as the first.
+    ids = await queue.enqueue_all([ask.bind(0, "small"), ask.bind(1, "small"), ask.bind(2, "large")])
+    await queue.start()
+    await advance(queue, clock, 59)
+    assert calls == [[0, 1]]
+
+    await advance(queue, clock, 1)
+    assert [await queue.result(one) for one in ids] == [0, 1, 2]
