@@ -58,7 +58,9 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
             continue
         others = {other.id: other.status.value for other in stored.values() if other is not task}
         # A successor only waits for the last holder of its key to end, however that is (S2.10).
-        others |= {id_: "completed" for id_ in task.behind if stored[id_].status.is_terminal}
+        # A task of its key that had already failed when `depends_on` named it counts like any other dependency.
+        needed = (task.behind - task.tolerated).intersection(history.needs[task.id])
+        others |= {id_: "completed" for id_ in task.behind - needed if stored[id_].status.is_terminal}
         expected = expected_status(task.id, edges, policies, others)
         if shown != expected:
             yield f"{told(task)} should be {expected} by its dependencies"

@@ -86,6 +86,12 @@ CASES: dict[str, Case] = {
         [job("a", FAILED), job("c", CANCELLED), SUCCESSOR],
         [job("a"), job("c", CANCELLED), SUCCESSOR],
     ),
+    "a task ignores the failure of a dependency with its key": (
+        invariants.statuses_follow_from_dependencies,
+        [],
+        [job("a", FAILED), job("b", depends_on=["a"], behind=frozenset("a"))],
+        [job("a", FAILED), job("b", CANCELLED, depends_on=["a"], behind=frozenset("a"), last_failure=FELL)],
+    ),
     "a task is released too early": (
         invariants.statuses_follow_from_dependencies,
         [],
