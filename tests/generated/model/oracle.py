@@ -351,10 +351,10 @@ class Oracle:
         everything = self.items | new
         if any(other not in everything for item in new.values() for other in item.depends_on):
             raise RefusedError("TaskNotFoundError")
-        edges = {item.id: item.depends_on for item in everything.values() if item.status != "completed"}
+        added = {item.id: item.depends_on for item in new.values()}
         if by is not None:
-            edges[by.id] += tuple(stands_for[use.task] for use in plan.returned)
-        if _has_ring(edges):
+            added[by.id] = tuple(stands_for[use.task] for use in plan.returned)
+        if _closes_ring(everything, added):
             raise RefusedError("DependencyCycleError")
         self.items |= new
         self.events += [("TaskEnqueued", task_id) for task_id in new]
@@ -1747,6 +1747,21 @@ def _has_ring(edges: Mapping[str, tuple[str, ...]]) -> bool:
         for task_id in free:
             del left[task_id]
     return bool(left)
+
+
+def _closes_ring(items: Mapping[str, Item], added: Mapping[str, tuple[str, ...]]) -> bool:
+    """Only the added edges count. A retry may have left a ring through a failed task, which blocks nothing."""
+    edges = {item.id: item.depends_on for item in items.values() if item.status != "completed"}
+    for task_id, others in added.items():
+        reached, latest = set(), set(others)
+        while latest:
+            reached |= latest
+            latest = {
+                other for one in latest for other in (*edges.get(one, ()), *added.get(one, ()))
+            } - reached
+        if task_id in reached:
+            return True
+    return False
 
 
 def _next_run_id(run: Item) -> str:

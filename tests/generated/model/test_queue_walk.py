@@ -64,6 +64,11 @@ def test_the_functions_of_one_key_never_overlap():
     tell_stories(range(1, 9), draw=story_of_one_key)
 
 
+def test_a_call_is_not_refused_for_a_ring_that_a_retry_has_left_through_a_failed_task():
+    """S2.10, S23.5: a failed task waits for nothing, and only a call that closes a ring is refused."""
+    tell_stories([180859], draw=story_of_one_key)
+
+
 def test_the_input_of_a_new_holder_waits_for_a_stopping_task_that_the_call_names():
     """S2.15."""
     options = {"name": "call", "type": "function", "deduplication_key": "d1", "deduplicate_running": False}
