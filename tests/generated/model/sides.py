@@ -169,6 +169,7 @@ class Side:
             keeps_children=is_complete,
             captured=CAPTURED if captures else {},
         )
+        self._has_conflicts = is_complete
         self.tasks = Tasks(self._work, with_metadata=is_complete)
         self.secrecy = Secrecy(encrypted)
         self.witness = Witness()
@@ -342,8 +343,9 @@ class Side:
         before = self.oracle.saved()
         announced = len(self.oracle.events)
         # If the tasks of a key stand in several lines, a call learns of the later lines only when it tries to write.
+        # It learns of them from a conflict, so it never does on a storage that checks no preconditions.
         is_split = self.oracle.has_split_line
-        tries_write = is_split and self._changes_first_line(expect)
+        tries_write = is_split and self._has_conflicts and self._changes_first_line(expect)
         self.oracle.sees_first_line = is_split and not tries_write
         expected: Any
         try:

@@ -69,6 +69,11 @@ def test_a_call_is_not_refused_for_a_ring_that_a_retry_has_left_through_a_failed
     tell_stories([180859], draw=story_of_one_key)
 
 
+def test_a_storage_without_preconditions_shows_a_call_only_the_older_line_of_a_key():
+    """S2.22: the call becomes the successor of the older task, and the functions still do not overlap."""
+    tell_stories([180995], draw=story_of_one_key)
+
+
 def test_the_input_of_a_new_holder_waits_for_a_stopping_task_that_the_call_names():
     """S2.15."""
     options = {"name": "call", "type": "function", "deduplication_key": "d1", "deduplicate_running": False}
