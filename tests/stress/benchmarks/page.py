@@ -11,7 +11,7 @@ from tests.stress.benchmarks.measuring import ROOT, Table
 
 PATHS: Final = (ROOT / "docs/explanation/performance.md", ROOT / "docs/maintainers/benchmarks.md")
 SEPARATE: Final = ("short_commands", "flexiq", "batches")
-"""The tables that may come from a run of their own. Each bears the name of its module, and says its machine."""
+"""The tables that may come from a run of their own. Each bears the name of its module, and then says its machine."""
 
 SECTIONS: Final = (
     "everyday",
@@ -47,7 +47,7 @@ def write(machine: Sequence[str], tables: Sequence[Table], only: Sequence[str] =
         if not chosen:
             raise ValueError(f"nothing was measured for the section '{section}'")
         table = report.published(chosen)
-        _replace(texts, section, f"{table}\n\n{origin}" if section in SEPARATE else table)
+        _replace(texts, section, f"{table}\n\n{origin}" if only else table)
     for path, text in texts.items():
         path.write_text(text, "utf-8")
 

@@ -44,6 +44,7 @@ def test_a_run_replaces_every_figure(monkeypatch):
 
     machine, *tables = re.findall(r"<!-- measured: \w+ -->(.*?)<!-- end of", text(), re.DOTALL)
     assert "an abacus" in machine
+    assert text().count("an abacus") == 1
     assert sorted(row for table in tables for row in re.findall(r"\|.*", table)[2:]) == sorted(
         f"| row of {section} | 1 s |" for section in page.SECTIONS
     )
