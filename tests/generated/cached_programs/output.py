@@ -6,7 +6,7 @@ The lines about the changes since an unfinished run come before any call, and so
 """
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 
 from tests.generated.cached_programs import probe
 from tests.generated.cached_programs.differences import require
@@ -30,6 +30,11 @@ _CHANGES = [
 ]
 """The groups are what has changed, and the functions other than the root that this is said of."""
 _TO_BEGIN_ANEW = r" To begin anew( and repeat them)?, pass fresh=True\.$"
+_DROPPED = (
+    r"Beginning anew has dropped at least (\d+) unfinished calls? of (\w+), "
+    r"which the root did not ask for again\."
+)
+_AFTER_DROPPED = "That is fine if you have removed or corrected them."
 _MORE = r" and \d+ more"
 _PIECE = re.compile(r"PIECE_\d+")
 
@@ -46,6 +51,7 @@ class Output:
         lines: by topic and function, the reason that is given, and whether its list of names is shortened.
         named: by function, the pieces that its warnings name.
         changes: by topic and function, what is said to have changed since the unfinished run.
+        dropped: by function, how many unfinished calls a new beginning is said to have dropped.
     """
 
     def __init__(self, stderr, *, follows_unfinished, has_fault):
@@ -53,13 +59,12 @@ class Output:
         self._allowed, self._needed = defaultdict(set), set()
         self._may_name, self._must_name = defaultdict(set), defaultdict(set)
         self.changes, self._has_shortened_changes = defaultdict(set), False
-        self._others = []
+        self.dropped, self._others = Counter(), []
+        readers = (self._read_warning, self._read_line, self._read_changes, self._read_dropped)
         for line in stderr.splitlines():
             is_expected = follows_unfinished and line.startswith("Continuing the run of ")
             is_expected |= has_fault and line.startswith(probe.LOGGED_OF_TASK)
-            if not (
-                is_expected or self._read_warning(line) or self._read_line(line) or self._read_changes(line)
-            ):
+            if not (is_expected or any(read(line) for read in readers)):
                 self._others.append(line)
 
     def _read_warning(self, line):
@@ -93,6 +98,13 @@ class Output:
                     )
                 return True
         return False
+
+    def _read_dropped(self, line):
+        """Return whether it names the dropped calls of a function, or is the advice that follows such lines."""
+        if match := re.fullmatch(_DROPPED, line):
+            self.dropped[match[2]] += int(match[1])
+            return True
+        return bool(self.dropped) and line.startswith(_AFTER_DROPPED)
 
     def check_changes(self, needed, allowed):
         """Compare `changes` with what the run had to name, and with what it might name."""

@@ -78,6 +78,8 @@ class Story:
         self._editor = Editor(chance, self.program, self.folders)
         self.told, self.tasks, self.done, self.root_outline = [], {}, {}, {}
         self._is_unfinished = False
+        # By function, the unfinished uncached calls that new beginnings have deleted.
+        self._forgotten = Counter()
         self._last_option, self._last_versions, self._inputs, self._plan = None, None, [], None
 
     def files(self):
@@ -100,10 +102,11 @@ class Story:
             self.counts["refusals"] += 1
             orders["fresh"] = True
         if orders["fresh"] or not is_same_call:
-            self.tasks, self.done = {}, {}
+            self._end_run()
         resuming = Resuming(self, before)
         goes_on = resuming.goes_on
         if not goes_on:
+            self._forget_unfinished_calls()
             self._inputs, self._plan, self.done = self.folders.inputs(), None, {}
             self.root_outline = outline_of_root(self.program)
         if may_go_wrong:
@@ -122,14 +125,31 @@ class Story:
         judge = Judge(self, run, output, before)
         expected = self._run_plain(orders, judge)
         judge.finish()
+        self._check_dropped(output.dropped, is_needed=run.ending == "returned")
         self._is_unfinished = run.ending != "returned"
         if not self._is_unfinished:
             expect("the result of the run", run.result, expected)
-            self.tasks, self.done = {}, {}
+            self._end_run()
         self.counts.update({"runs": 1, "silent runs": not run.stderr, "continued runs": goes_on})
         self.counts.update({"kills": run.ending == "kill", "failures": run.ending == "failure"})
         self.counts.update(f"lines that a function {topic}" for topic, _function in output.lines)
         self._last_option = orders["option"]
+
+    def _end_run(self):
+        self.tasks, self.done, self._forgotten = {}, {}, Counter()
+
+    def _forget_unfinished_calls(self):
+        functions = map(self.program.function_of, self.tasks.keys() - self.done)
+        self._forgotten = self._not_made_again() + Counter(one.name for one in functions if not one.cache)
+
+    def _not_made_again(self):
+        return self._forgotten - Counter(self.program.function_of(name).name for name in self.tasks)
+
+    def _check_dropped(self, said, *, is_needed):
+        """Check S30.18. A run with a fault may end before it has made all its calls, and then says nothing."""
+        if said or is_needed:
+            expect("the dropped calls", said, self._not_made_again())
+        self.counts["runs that named dropped calls"] += bool(said)
 
     def _draw_orders(self):
         versions = [one.version or 1 for one in self.program.functions]

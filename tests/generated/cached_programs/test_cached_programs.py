@@ -58,6 +58,12 @@ def test_an_edited_root_begins_anew_if_that_is_safe():
 
 
 @pytest.mark.slow
+def test_a_new_beginning_names_the_calls_that_it_drops():
+    """S30.18: the root makes fewer calls of an uncached function than the last run had left unfinished."""
+    assert "runs that named dropped calls" in play(45, Mix(runs=4))
+
+
+@pytest.mark.slow
 def test_the_law_holds_after_a_kill():
     """S29.7, S30.2, S30.3, S30.4, S30.13: a real process is killed, and later runs go on with its plan."""
     assert play(504, Mix(runs=4, processes=0.15)) >= {"kills", "failures", "continued runs", "hits"}
@@ -102,6 +108,7 @@ def test_the_law_holds_in_a_pool():
             3,
             "a completed uncached call is repeated",
         ),
+        ("script._dropped.lines_about", lambda *_: [], 45, "the dropped calls"),
     ],
     ids=[
         "files",
@@ -112,6 +119,7 @@ def test_the_law_holds_in_a_pool():
         "no turns",
         "no changes",
         "all safe",
+        "silent drop",
     ],
 )
 @pytest.mark.long_after_first
