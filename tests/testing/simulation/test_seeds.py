@@ -29,7 +29,7 @@ def test_the_history_does_not_depend_on_the_hash_seed():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("story", [0, 1, 52951, 100027])
+@pytest.mark.parametrize("story", [0, 1, 52951, 100027, 297141])
 def test_a_random_story_has_one_history(story):
     """S33.5."""
     assert walk.first_difference(story) is None

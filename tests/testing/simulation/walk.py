@@ -94,6 +94,14 @@ def outside(number: int) -> None:
 FUNCTIONS = [plain, coroutine, cached, limited, parent, postponing, outside]
 
 
+def text_of(error):
+    """Return the text of an error without the remark on the storage.
+
+    That remark lasts until the worker's next turn succeeds. A poll of SQLite is such a turn, and memory is not polled.
+    """
+    return str(error).replace(" The storage is failing.", "")
+
+
 class Story:
     def __init__(self, seed, new_storage, clock):
         self.chance, self.new_storage, self.clock = Random(seed), new_storage, clock
@@ -147,7 +155,7 @@ class Story:
         except (DurableQueueError, TimeoutError) as error:
             if "patience" in str(error):
                 raise
-            answer = str(error) if isinstance(error, QueueStateError) else type(error)
+            answer = text_of(error) if isinstance(error, QueueStateError) else type(error)
         self.history.append((answer, self.clock.monotonic()))
 
     def enqueue(self):
