@@ -139,6 +139,7 @@ class Story:
         self.tasks, self.done, self._forgotten = {}, {}, Counter()
 
     def _forget_unfinished_calls(self):
+        """Add the calls that the last run has left unfinished. `tasks` still has the calls of that run."""
         functions = map(self.program.function_of, self.tasks.keys() - self.done)
         self._forgotten = self._not_made_again() + Counter(one.name for one in functions if not one.cache)
 
@@ -146,7 +147,11 @@ class Story:
         return self._forgotten - Counter(self.program.function_of(name).name for name in self.tasks)
 
     def _check_dropped(self, said, *, is_needed):
-        """Check S30.18. A run with a fault may end before it has made all its calls, and then says nothing."""
+        """Check the lines of S30.18 against the calls of the run that has just ended.
+
+        Only a run that returns has to print them here, because a fault may end a run before it has made all
+        its calls. `test_dropped_calls.py` requires them of a failed run whose root has finished.
+        """
         if said or is_needed:
             expect("the dropped calls", said, self._not_made_again())
         self.counts["runs that named dropped calls"] += bool(said)
