@@ -46,6 +46,8 @@ def answers():
         yield from (queue.health(), *queue.dead_letters(), *events.take())
     yield from (invert, invert.bind(invert.bind(1).output), dq.RateLimit(1, per=timedelta(seconds=1)))
     yield from (dq.FakeQueueClock(), dq.MemoryQueueStorage(), dq.TaskGraph())
+    if hasattr(dq, "plan"):
+        yield from (dq.RetryAfter(30), dq.plan(invert.bind(1), dq.MemoryQueueStorage()))
 
 
 def dump():

@@ -19,10 +19,16 @@ COMMITS = {
     "0.5.0": "75df17a1",
     "0.6.0": "ed9de5c6",
     "0.7.0": "dd2b4bf5",
+    "0.8.0": "37a051bd",
 }
-LAST_BOTH_WAYS = [("0.7.0", "this"), ("this", "0.7.0")]
-BOTH_WAYS = [
+LAST_BOTH_WAYS = [("0.8.0", "this"), ("this", "0.8.0")]
+BOTH_WAYS_SINCE_0_7_0 = [
     *LAST_BOTH_WAYS,
+    pytest.param("0.7.0", "this", marks=pytest.mark.long),
+    pytest.param("this", "0.7.0", marks=pytest.mark.long),
+]
+BOTH_WAYS = [
+    *BOTH_WAYS_SINCE_0_7_0,
     pytest.param("0.6.0", "this", marks=pytest.mark.long),
     pytest.param("this", "0.6.0", marks=pytest.mark.long),
 ]

@@ -1,9 +1,9 @@
-"""This release and 0.7.0 store the same forms, run each other's tasks, and answer each other's requests."""
+"""The releases since 0.7.0 store the same forms, run each other's tasks, and answer each other's requests."""
 
 import pytest
 
 from durable_queue.encryption import new_key
-from tests.compat.releases import LAST_BOTH_WAYS, run_program
+from tests.compat.releases import BOTH_WAYS_SINCE_0_7_0, run_program
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +29,7 @@ def test_order_replacing_calls_and_endless_retries_have_the_same_json(call, new_
     assert found["endless"]["retryPolicy"]["maxAttempts"] == 2**31 - 1
 
 
-@pytest.mark.parametrize(("writer", "reader"), LAST_BOTH_WAYS)
+@pytest.mark.parametrize(("writer", "reader"), BOTH_WAYS_SINCE_0_7_0)
 def test_successors_and_their_inputs_keep_their_verdicts(call, new_store, writer, reader):
     """S2.10, S23.13: a successor runs however its holder ends, and a task without the key needs the holder."""
     address = new_store()
@@ -47,7 +47,13 @@ def test_successors_and_their_inputs_keep_their_verdicts(call, new_store, writer
 
 
 @pytest.mark.parametrize(
-    ("caller", "consumer", "keys"), [("0.7.0", "this", []), ("this", "0.7.0", [new_key()])]
+    ("caller", "consumer", "keys"),
+    [
+        ("0.8.0", "this", []),
+        ("this", "0.8.0", [new_key()]),
+        pytest.param("0.7.0", "this", [], marks=pytest.mark.long),
+        pytest.param("this", "0.7.0", [new_key()], marks=pytest.mark.long),
+    ],
 )
 def test_the_consumer_runs_and_explains_what_the_other_release_has_stored(
     call, new_store, caller, consumer, keys

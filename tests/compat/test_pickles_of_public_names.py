@@ -8,7 +8,7 @@ from tests.compat.releases import THIS_RELEASE, run_program
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"])
 def test_each_public_name_and_each_kind_of_record_loads(source_of, tmp_path, release):
     """A class that gets a field needs `state_of` and `unpickle`, and a name that moves needs its former module."""
     modules = RELEASED.keys() - {"contract_tests"}

@@ -11,8 +11,10 @@ pytestmark = pytest.mark.slow
 @pytest.mark.parametrize(
     ("caller", "consumer", "keys"),
     [
-        ("0.7.0", "this", []),
-        ("this", "0.7.0", [new_key()]),
+        ("0.8.0", "this", []),
+        ("this", "0.8.0", [new_key()]),
+        pytest.param("0.7.0", "this", [], marks=pytest.mark.long),
+        pytest.param("this", "0.7.0", [new_key()], marks=pytest.mark.long),
         pytest.param("0.6.0", "this", [], marks=pytest.mark.long),
         pytest.param("this", "0.6.0", [new_key()], marks=pytest.mark.long),
     ],
