@@ -1,4 +1,8 @@
-"""The digests are a stored format. Earlier releases have produced the expected ones, so do not record them anew."""
+"""The digests are a stored format. Earlier releases have produced the expected ones, so do not record them anew.
+
+A digest of code covers bytecode, which a patch release of Python may change. If such digests are not the pinned ones,
+the earlier release computes them again with this very Python.
+"""
 
 import importlib
 import json
@@ -7,23 +11,33 @@ from pathlib import Path
 
 import pytest
 
+from tests.compat.releases import COMMITS, output_of
+from tests.helpers.earlier_releases import packages_of
 from tests.helpers.platforms import IS_WINDOWS
 
 PINNED = Path(__file__).with_name("pinned")
-EXPECTED = PINNED / "{}.{}.json".format(*sys.version_info)
+PYTHON = "{}.{}".format(*sys.version_info)
 OF_POSIX = ("paths", "relative_path", "folder", "folders")
 
 
-@pytest.mark.skipif(not EXPECTED.exists(), reason="pinned_digests.py says how to pin them for this Python")
+def computed_by(release, module, function):
+    """Return what a function of the folder `pinned` returns with an earlier release."""
+    program = f"import json, {module}; print(json.dumps({module}.{function}()))"
+    return json.loads(output_of(program, packages_of(COMMITS[release]), PINNED))
+
+
 def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch):
     """S29.20."""
     monkeypatch.syspath_prepend(PINNED)
-    expected = json.loads(EXPECTED.read_text())
+    file = PINNED / f"{PYTHON}.json"
+    pinned = json.loads(file.read_text()) if file.exists() else {}
+    expected = {name: pinned[name] for name in pinned if not (IS_WINDOWS and name.endswith(OF_POSIX))}
 
     found = importlib.import_module("pinned_digests").stored_digests()
 
-    names = [name for name in expected if not (IS_WINDOWS and name.endswith(OF_POSIX))]
-    assert {name: found.get(name) for name in names} == {name: expected[name] for name in names}
+    if not expected or any(found.get(name) != expected[name] for name in expected):
+        expected = computed_by("0.5.0", "pinned_digests", "stored_digests")
+    assert {name: found.get(name) for name in expected} == expected
 
 
 def test_cache_by_has_the_entries_of_0_6_0(monkeypatch):
@@ -49,8 +63,10 @@ def test_lists_have_the_roots_of_0_7_0(monkeypatch):
 def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):
     """S29.20, S35.10."""
     monkeypatch.syspath_prepend(PINNED)
-    by_python = json.loads((PINNED / "batches.json").read_text())
-    if EXPECTED.stem not in by_python:
-        pytest.skip("pinned_batches.py says how to pin them for this Python")
+    expected = json.loads((PINNED / "batches.json").read_text()).get(PYTHON)
 
-    assert importlib.import_module("pinned_batches").stored_entries() == by_python[EXPECTED.stem]
+    found = importlib.import_module("pinned_batches").stored_entries()
+
+    if found != expected:
+        expected = computed_by("0.8.0", "pinned_batches", "stored_entries")
+    assert found == expected
