@@ -76,8 +76,9 @@ def edit(db: sqlite3.Connection, item: str, title: str) -> None:
 async def send_now() -> None:
     """End the waits for retries."""
     for record in await queue.asynchronous.get_tasks(status="retryScheduled"):
-        with suppress(TaskStateError):  # it has started meanwhile
-            await queue.asynchronous.reschedule(record.id, delay=0)
+        if not record.is_postponed:  # a postponed task has the same status
+            with suppress(TaskStateError):  # it has started meanwhile
+                await queue.asynchronous.reschedule(record.id, delay=0)
 
 
 async def probe() -> bool:

@@ -14,7 +14,7 @@ from datetime import timedelta
 
 import pytest
 
-from durable_queue import BlockingQueue, FakeQueueClock, ManualGate, RunState
+from durable_queue import BlockingQueue, FakeQueueClock, ManualGate, RunState, TaskContext, task
 from durable_queue.testing import advance, crash
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.pages import ROOT
@@ -192,6 +192,30 @@ def test_reconnecting_ends_a_long_wait_for_a_retry(example, server, clock):
     advance(queue, clock, 5)
 
     until(lambda: server.count() == 2)
+
+
+def test_reconnecting_does_not_wake_a_postponed_task(example, server, clock):
+    queue, calls = example.queue, []
+
+    @task
+    def remind() -> None:
+        calls.append(clock.now())
+        TaskContext.current().postpone(delay=3600)
+
+    queue.register(remind)
+    reminder = queue.enqueue(remind.bind())
+    due = until(lambda: queue.get_task(reminder), lambda record: record.is_postponed).next_attempt_at
+    server.stop()
+    example.edit(example.db, "tea", "Tea")
+    until(lambda: not example.gate.is_open)
+
+    server.start()
+    advance(queue, clock, 5)
+    until(lambda: server.count() == 1)
+    queue.drain()
+
+    assert len(calls) == 1
+    assert queue.get_task(reminder).next_attempt_at == due
 
 
 def test_the_changes_of_a_refused_item_fail_and_can_be_retried(example, server):
