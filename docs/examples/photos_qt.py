@@ -2,6 +2,7 @@
 
 import gc
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -11,7 +12,7 @@ from PySide6 import QtCore, QtWidgets
 from durable_queue import task
 
 if TYPE_CHECKING:
-    from durable_queue import BlockingQueue, DurableQueue
+    from durable_queue import BlockingQueue
 
 
 @task(cache=True)
@@ -30,12 +31,12 @@ def album(folder: Path) -> list[Path | None]:
     return [thumbnail.bind(photo).options(name=photo.name).output_or(None) for photo in photos]
 
 
-async def read(queue: "DurableQueue", job: str) -> tuple[bool, str, int, list[str]]:
-    counts = await queue.counts(tree=job)  # includes the job itself
+def read(queue: "BlockingQueue", job: str) -> tuple[bool, str, int, list[str]]:
+    counts = queue.counts(tree=job)  # includes the job itself
     done, total = counts["completed"] + counts["failed"], sum(counts.values())
     ended = done + counts["cancelled"] == total
-    status = (await queue.explain(job)).short if ended or total == 1 else f"{done} of {total - 1}"
-    failed = await queue.get_tasks(tree=job, status="failed")
+    status = queue.explain(job).short if ended or total == 1 else f"{done} of {total - 1}"
+    failed = queue.get_tasks(tree=job, status="failed")
     errors = [f"{one.name} failed: {one.last_failure.error}" for one in failed if one.last_failure]
     return ended, status, 100 * done // total, errors
 
@@ -65,8 +66,8 @@ class Window(QtWidgets.QWidget):
         self.timer = QtCore.QTimer(self, interval=500)
         self.timer.timeout.connect(self.refresh)
 
-    def use(self, queue: "BlockingQueue") -> None:
-        self.queue = queue
+    def use(self, queue: "BlockingQueue", helper: ThreadPoolExecutor) -> None:
+        self.queue, self.helper = queue, helper
         self.start_button.setEnabled(True)
         if jobs := queue.get_tasks(type=album, group=str(self.folder), newest_first=True, limit=1):
             self.follow(jobs[0].id)
@@ -76,12 +77,12 @@ class Window(QtWidgets.QWidget):
         self.follow(self.queue.enqueue(call, name="Album", group=key, deduplication_key=key))
 
     def cancel(self) -> None:
-        cancelling = self.queue.begin(self.queue.asynchronous.cancel(self.job, force=True))
+        cancelling = self.helper.submit(self.queue.cancel, self.job, force=True)
         cancelling.add_done_callback(lambda future: future.result())  # logs errors
 
     def follow(self, job: str) -> None:
         self.job = job
-        self.reading = self.queue.begin(read(self.queue.asynchronous, job))
+        self.reading = self.helper.submit(read, self.queue, job)
         self.timer.start()
 
     def refresh(self) -> None:
@@ -107,8 +108,11 @@ def main() -> None:
     app.processEvents()  # draws the window
     from durable_queue import BlockingQueue  # noqa: PLC0415 - the window comes first
 
-    with BlockingQueue("photos.db", tasks=[thumbnail, album], max_concurrent_tasks=4, stop_grace=2) as queue:
-        window.use(queue)
+    with (
+        BlockingQueue("photos.db", tasks=[thumbnail, album], max_concurrent_tasks=4, stop_grace=2) as queue,
+        ThreadPoolExecutor(1) as helper,
+    ):
+        window.use(queue, helper)
         gc.freeze()  # shortens garbage collections, which pause the window
         app.exec()
 

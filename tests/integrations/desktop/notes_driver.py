@@ -5,6 +5,8 @@ The clock is first advanced by the environment's SECONDS. The program takes comm
 
 import gc
 import os
+import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 
 from docs.examples import notes
@@ -56,6 +58,23 @@ class DrivenWindow(notes.Window):
         """Do what a window manager would. The program gets no time between the last keys and that."""
         self._press(last_keys)
         self.tk.call(self.protocol("WM_DELETE_WINDOW"))
+
+    def abort(self, last_keys):
+        """End the main loop with an exception, before Tk has reported the last keys."""
+        self._press(last_keys)
+        sys.exit(3)
+
+    def stall(self):
+        """Keep the helper busy until the window is gone, as a slow disk would."""
+        is_gone = threading.Event()
+        self.bind("<Destroy>", lambda _: is_gone.set())
+        self.helper.submit(is_gone.wait)
+
+    def type_ahead(self, keys):
+        """Press the keys, and do not wait for the saves."""
+        for key in keys:
+            self._press(key)
+            self.update()
 
 
 class HurriedQueue(BlockingQueue):

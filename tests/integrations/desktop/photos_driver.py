@@ -3,13 +3,16 @@
 A photo whose name begins with "slow" is opened only after `release`. The program takes commands as `driver` does.
 """
 
+import sys
 import threading
+from traceback import walk_stack
 
 from PIL import Image
 from PySide6 import QtCore, QtWidgets
 
 from docs.examples import photos_qt
 from durable_queue import TaskContext
+from tests.helpers.waiting import until
 from tests.integrations.desktop.driver import answer
 
 released = threading.Event()
@@ -25,9 +28,9 @@ def open_slowly(photo):
 
 
 class DrivenWindow(photos_qt.Window):
-    def use(self, queue):
+    def use(self, queue, helper):
         assert self.isVisible()
-        super().use(queue)
+        super().use(queue, helper)
         self.timer.setInterval(10)
         self.buttons = {button.text(): button for button in self.findChildren(QtWidgets.QPushButton)}
         self.commands = QtCore.QTimer(self)
@@ -47,6 +50,20 @@ class DrivenWindow(photos_qt.Window):
         """Click the buttons, with no refresh between the clicks."""
         for text in texts:
             self.buttons[text].click()
+
+    def cancel_and_end(self, how):
+        """Click Cancel while the helper is busy, and end the main loop before the cancel has begun."""
+        main_thread = threading.main_thread()
+
+        def is_waiting_for_the_helper():
+            frame = sys._current_frames()[main_thread.ident]
+            return any(one.f_code.co_name in {"shutdown", "_python_exit"} for one, _ in walk_stack(frame))
+
+        self.helper.submit(until, is_waiting_for_the_helper)
+        self.click("Cancel")
+        if how == "exit":
+            sys.exit(3)
+        self.close()
 
     def release(self):
         released.set()

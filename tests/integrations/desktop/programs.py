@@ -35,9 +35,13 @@ class Program:
         self.process.kill()
         print(self.process.communicate()[1], end="", file=sys.stderr)
 
+    def send(self, *command):
+        """Call a method of the driver, and do not wait for it."""
+        print(json.dumps(command), file=self.process.stdin, flush=True)
+
     def do(self, *command):
         """Call a method of the driver and return its result."""
-        print(json.dumps(command), file=self.process.stdin, flush=True)
+        self.send(*command)
         assert select.select([self.process.stdout], [], [], DEADLINE)[0], "the window does not respond"
         line = self.process.stdout.readline()
         assert line, "the program has ended"

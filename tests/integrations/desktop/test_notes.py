@@ -6,10 +6,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from durable_queue import BlockingQueue
 from tests.docs.quiet import twice_without_warnings
 from tests.helpers.platforms import needs_linux
 from tests.helpers.waiting import until
-from tests.integrations.desktop.programs import Program
+from tests.integrations.desktop.programs import DEADLINE, Program
 
 pytestmark = needs_linux
 
@@ -114,6 +115,39 @@ def test_a_waiting_upload_survives_a_kill_and_a_close(start, server):
     notes.says("Uploaded")
     notes.do("wait", 100)
     assert server.texts == ["buy", "buy milk"]
+
+
+def stored_texts(folder):
+    with BlockingQueue(folder / "notes.db", start=False) as queue:
+        return [one.payload["text"] for one in queue.get_tasks()]
+
+
+@pytest.mark.parametrize(("ending", "status"), [("close", 0), ("abort", 3)])
+def test_the_last_edit_is_stored_however_the_main_loop_ends(start, tmp_path, ending, status):
+    notes = start()
+    notes.send(ending, "buy")
+
+    assert notes.process.wait(DEADLINE) == status
+    assert stored_texts(tmp_path) == [(tmp_path / "note.txt").read_text()] == ["buy"]
+
+
+def test_a_close_waits_for_a_busy_helper(start, tmp_path):
+    notes = start()
+    notes.do("stall")
+    notes.do("type_ahead", "buy")
+    notes.do("close")
+
+    notes.ends_cleanly()
+    assert stored_texts(tmp_path) == ["buy"]
+
+
+def test_a_last_edit_that_cannot_be_saved_is_an_error(start, tmp_path):
+    notes = start()
+    (tmp_path / "note.new").mkdir()
+    notes.do("close", "buy")
+
+    assert notes.process.wait(DEADLINE) == 1
+    assert "IsADirectoryError" in notes.process.stderr.read()
 
 
 @pytest.mark.long

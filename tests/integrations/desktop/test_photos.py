@@ -8,7 +8,7 @@ from PIL import Image
 from tests.docs.quiet import twice_without_warnings
 from tests.helpers.platforms import needs_linux
 from tests.helpers.waiting import until
-from tests.integrations.desktop.programs import Program
+from tests.integrations.desktop.programs import DEADLINE, Program
 
 pytestmark = needs_linux
 
@@ -60,6 +60,17 @@ def test_a_double_click_starts_one_job_and_start_after_cancel_does_the_rest(star
     photos.shows(status="Completed", percent=100)
     assert photos.do("look")["opened"].count("a.jpg") == 1
     assert photos.do("jobs") == ["cancelled", "completed"]
+
+
+@pytest.mark.parametrize(("how", "status"), [("close", 0), ("exit", 3)])
+def test_a_cancel_just_before_the_end_is_stored(start, how, status):
+    photos = start()
+    photos.click("Start")
+    photos.shows(percent=50)
+    photos.send("cancel_and_end", how)
+    assert photos.process.wait(DEADLINE) == status, photos.process.stderr.read()
+
+    start().shows(status="Cancelled")
 
 
 @pytest.mark.long
