@@ -20,6 +20,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from functools import partial, wraps
 from types import ModuleType, TracebackType
@@ -136,16 +137,37 @@ MAX_FAILURE_HISTORY = 100
 _NEVER = datetime.max.replace(tzinfo=UTC)
 
 
-def _guard_public_coroutines(kind: _Class) -> _Class:
-    """Have each public coroutine method open the queue's own storage, and raise its errors without our frames."""
+_WRITING_METHODS = {
+    *("enqueue", "enqueue_all", "enqueue_chain", "enqueue_graph", "schedule", "unschedule"),
+    *("cancel", "cancel_group", "retry", "retry_group", "replay", "hold", "release", "reschedule"),
+    *("delete", "purge", "reencrypt", "complete_hand_off", "fail_hand_off"),
+}
+"""The methods whose calls `close` waits for."""
 
-    def guarded(method: Callable[..., Awaitable[Any]], *, opens: bool) -> Callable[..., Awaitable[Any]]:
+_ONE_CALL_ONLY = (
+    "enqueue takes one call, and its options by name. Give the arguments of a task function to bind, as in "
+    "enqueue(function.bind(...)), and a list of calls to enqueue_all"
+)
+
+
+def _guard_public_coroutines(kind: _Class) -> _Class:
+    """Have each public coroutine method open the queue's own storage, and raise its errors without our frames.
+
+    A call of a writing method counts as open from its first step, so `close` also waits while it opens the storage.
+    """
+
+    def guarded(name: str, method: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+        opens, writes = name not in ("start", "stop", "close"), name in _WRITING_METHODS
+
         @wraps(method)
         async def guard(self: DurableQueue, *args: Any, **options: Any) -> Any:
             try:
-                if self._own_storage is not None and opens:
-                    await self._open_own_storage()
-                return await method(self, *args, **options)
+                if name == "enqueue" and len(args) > 1:
+                    raise TypeError(_ONE_CALL_ONLY)
+                with self._engine.open_writes.of(name) if writes else nullcontext():
+                    if self._own_storage is not None and opens:
+                        await self._open_own_storage()
+                    return await method(self, *args, **options)
             except Exception as error:
                 strip_our_frames(error)
                 raise
@@ -154,7 +176,7 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
 
     for name, method in list(vars(kind).items()):
         if not name.startswith("_") and inspect.iscoroutinefunction(method):
-            setattr(kind, name, guarded(method, opens=name not in ("start", "stop", "close")))
+            setattr(kind, name, guarded(name, method))
     return kind
 
 
@@ -898,9 +920,11 @@ class DurableQueue(QueueBase):
     async def close(self, *, grace: Duration | None = None) -> None:
         """Stop the queue for good, and end its subscriptions. A storage object that you have passed stays open.
 
-        Running tasks can still use the queue until the stop is over. Afterwards `stop` and `close` do nothing. Methods
-        that only read, such as `get_task`, work for as long as the storage is open. All others raise
-        `QueueClosedError`, including `wait` and `result`.
+        Running tasks can still use the queue until the stop is over. The queue then waits up to two seconds for the
+        calls that have begun to change tasks, such as an `enqueue`. The log warns of each call that has not ended.
+
+        Afterwards `stop` and `close` do nothing. Methods that only read, such as `get_task`, work for as long as the
+        storage is open. All others raise `QueueClosedError`, including `wait` and `result`.
 
         Args:
             grace: how long to wait before running tasks are interrupted, as in `stop`.

@@ -77,7 +77,8 @@ class Change:
             # A consumer of an earlier release cannot read this request, so it is sent only where it makes a difference.
             request = Retry(task_id, None, keeps_time=True, without=tuple(self.without), **options)
             engine = engine_of(queue)
-            await engine.dispatcher.call(request, engine.begin_call)
+            with engine.open_writes.of("retry"):
+                await engine.dispatcher.call(request, engine.begin_call)
         else:
             await queue.retry(task_id, dependents=self.dependents, causes=self.causes, fresh=self.fresh)
 

@@ -421,7 +421,9 @@ class BlockingQueue:
         """Start a coroutine in the queue's event loop, and return a future without waiting.
 
         This keeps a GUI from freezing, as in ``queue.begin(queue.asynchronous.cancel(task_id))``. The coroutines start
-        in the order of the calls. The first call on a queue does wait until the storage is open. `close` cancels
+        in the order of the calls. The first call on a queue does wait until the storage is open.
+
+        `close` waits up to two seconds for a coroutine that is in a call such as `enqueue` or `cancel`. It then cancels
         the coroutines that have not ended.
 
         Returns:

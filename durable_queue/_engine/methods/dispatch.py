@@ -54,7 +54,6 @@ class Dispatcher:
         self._local = Caller(writer)
         self.with_contents = _CallerWithContents(writer, target)
         self._jobs: dict[str, asyncio.Task[None]] = {}
-        self._calls: set[asyncio.Future[None]] = set()
         self._failure: Exception | None = None
         self._has_untaken = self._is_closed = False
         self._progress: tuple[dict[str, ProgressReport], Stopwatch] | None = None
@@ -64,18 +63,6 @@ class Dispatcher:
     async def call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
         """Return the answer of an operation that changes stored tasks."""
         check_open()
-        ended = asyncio.get_running_loop().create_future()
-        if self._storage.consumer_mailbox is not None and (
-            operation.latest_wins or not self._status.is_started
-        ):
-            self._calls.add(ended)
-        try:
-            return await self._call(operation, check_open)
-        finally:
-            self._calls.discard(ended)
-            ended.set_result(None)
-
-    async def _call(self, operation: Operation[T], check_open: Callable[[], None]) -> T:
         caller = self.with_contents if operation.has_contents else self._local
         try:
             while isinstance(answer := await self._run(operation, caller), Operation):
@@ -102,13 +89,9 @@ class Dispatcher:
             caller = AfterOpenRequests(caller, self._target, self._take_within_transaction, request_id)
         return operation.run(self._target, caller)
 
-    async def close(self) -> None:
-        """Give the waiting callers a moment for their answers, then one to withdraw before the storage is closed."""
-        for _ in range(2):
-            if self._calls:
-                await asyncio.wait(self._calls, timeout=durable_queue.mailbox.QUERY_TIMEOUT)
-            self._is_closed = True
-        self.stop()
+    def withdraw_requests(self) -> None:
+        """Have each caller that waits for another process withdraw its request, and raise QueueClosedError."""
+        self._is_closed = True
 
     async def ask(self, query: Query[T]) -> Reply[T]:
         """Return who else consumes the store, and its answer if that comes in time."""

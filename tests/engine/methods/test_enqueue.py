@@ -8,7 +8,6 @@ from uuid import UUID
 import pytest
 
 from durable_queue import (
-    QueueClosedError,
     RetryPolicy,
     TaskCancelled,
     TaskEnqueued,
@@ -238,14 +237,3 @@ async def test_a_large_batch_lets_others_go_on(queue):
         await asyncio.sleep(0)
     assert turns > 2 * 1000 / 64
     assert len(await call) == 1000
-
-
-@memory_only
-async def test_a_large_batch_is_refused_by_a_queue_that_closes_meanwhile(queue, storage):
-    """S7.6: a queue that is closed while a batch is being checked stores nothing of it."""
-    call = asyncio.ensure_future(queue.enqueue_all([Work(n) for n in range(300)]))
-    await asyncio.sleep(0)
-    await queue.close()
-    with pytest.raises(QueueClosedError):
-        await call
-    assert await storage.get_all() == []
