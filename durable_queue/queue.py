@@ -868,11 +868,12 @@ class DurableQueue(QueueBase):
             Exception: whatever the storage raised. The queue stays idle, and you can start it again.
         """
         self._engine.begin_call()
-        if self._may_live_on and not is_rest_loaded():
-            await self._engine.load_before_start(load_rest_aside)
-        if self._own_storage is not None:
-            await self._engine.consumer.lifecycle.server_wait().retry(self._open_own_storage)
-        await self._engine.consumer.lifecycle.start(paused=paused)
+        with self._engine.waits.starting():
+            if self._may_live_on and not is_rest_loaded():
+                await self._engine.load_before_start(load_rest_aside)
+            if self._own_storage is not None:
+                await self._engine.consumer.lifecycle.server_wait().retry(self._open_own_storage)
+            await self._engine.consumer.lifecycle.start(paused=paused)
 
     async def pause(self) -> None:
         """Start no more tasks until `resume` is called.
@@ -883,6 +884,7 @@ class DurableQueue(QueueBase):
             QueueStateError: the queue is not started, or is a standby.
         """
         self._engine.begin_call()
+        await self._engine.waits.wait_for_start()
         await self._engine.consumer.lifecycle.pause()
 
     async def resume(self) -> None:
@@ -892,6 +894,7 @@ class DurableQueue(QueueBase):
             QueueStateError: the queue is not started, or is a standby.
         """
         self._engine.begin_call()
+        await self._engine.waits.wait_for_start()
         self._engine.consumer.lifecycle.resume()
 
     async def stop(self, *, grace: Duration | None = None) -> list[str]:
@@ -999,6 +1002,7 @@ class DurableQueue(QueueBase):
         within = check_delay(within, "within")
         timeout = check_optional_delay(timeout, "timeout")
         self._engine.begin_call()
+        timeout = await self._engine.waits.wait_for_start(timeout)
         return await self._engine.waits.paced(
             self._engine.consumer.draining.drain(within, timeout, retries=retries)
         )

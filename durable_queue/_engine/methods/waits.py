@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -57,6 +57,30 @@ class Waits:
         self._storage, self._clock = parts.storage, parts.clock
         self._status, self._notifier = parts.status, parts.notifier
         self._poller: asyncio.Task[None] | None = None
+        self._starts = 0
+
+    @contextmanager
+    def starting(self) -> Iterator[None]:
+        """Return the block of a call of `start`. The queue looks idle during most of that block."""
+        self._starts += 1
+        try:
+            yield
+        finally:
+            self._starts -= 1
+            self._notifier.check_conditions()
+
+    async def wait_for_start(self, timeout: timedelta | None = None) -> timedelta | None:
+        """Wait until a start that is under way has succeeded or failed, and return what remains of a timeout."""
+
+        def is_over() -> bool:
+            return not self._starts or self._status.state is not RunState.IDLE
+
+        if is_over():
+            return timeout
+        began = self._clock.monotonic()
+        if not await self._notifier.holds_within(is_over, timeout):
+            raise TimeoutError(f"the queue had not started within {timeout}")
+        return self.left_of(timeout, began)
 
     def paced(self, wait: Coroutine[Any, Any, T], ids: Collection[str] = ()) -> Awaitable[T]:
         """Return a wait of the application for these tasks. Under `simulate`, time passes while it is awaited."""
@@ -181,6 +205,8 @@ class Waits:
             self.poll_if_needed()
         for batch in _batches(ids):
             await self._read(self._look(batch), timeout, began)
+        if self._starts and not (waiter.done.done() or self._relies_on_others):
+            await self.wait_for_start(self.left_of(timeout, began))
         if not waiter.done.done():
             self._check_can_end()
 
