@@ -64,6 +64,14 @@ def _imports() -> Iterator[None]:
     import durable_queue.limits
     import durable_queue.preview
 
+    yield
+    import durable_queue._engine.attempts.step_store
+    import durable_queue._engine.attempts.steps
+    import durable_queue._engine.handlers.program
+
+    yield
+    import durable_queue._caching.code.code
+
 
 class _Loader:
     """Knows when this process loads the rest, and has one thread for that.

@@ -1,4 +1,4 @@
-"""`TaskContext.popen`: a program that ends with its attempt. Loaded at its first use.
+"""`TaskContext.popen`: a program that ends with its attempt.
 
 A program ends in one of three ways:
 

@@ -88,6 +88,53 @@ with queue, queue.subscribe() as events:
     assert printed_by(program, installation) == ["True", "True", "1", "[]", "4", "TaskEnqueued"]
 
 
+def test_the_first_cached_call_step_and_program_need_no_installation(installation):
+    """S13.26."""
+    program = f"""
+current = durable_queue.TaskContext.current
+
+@task(cache=True)
+def cached() -> int:
+    return 1
+
+@task
+def with_step() -> int:
+    return current().call(current().step("one", lambda: 2))
+
+@task
+def with_program() -> int:
+    with current().popen([sys.executable, "-S", "-c", "raise SystemExit(3)"], check=False) as child:
+        pass
+    return child.returncode
+
+functions = [cached, with_step, with_program]
+with BlockingQueue(MemoryQueueStorage(), tasks=functions) as queue:
+    shutil.rmtree({str(installation)!r})
+    print(*(queue.result(queue.enqueue(function.bind())) for function in functions))
+"""
+    assert printed_by(program, installation) == ["1", "2", "3"]
+
+
+def test_a_drain_waits_for_a_start_that_is_loading():
+    """S7.19."""
+    program = """
+async def main():
+    obstacle, queue = Obstacle(), DurableQueue(MemoryQueueStorage(), tasks=[double])
+    starting = asyncio.create_task(queue.start())
+    await asyncio.to_thread(obstacle.is_reached.wait)
+    await queue.enqueue(double.bind(1))
+    draining = asyncio.create_task(queue.drain())
+    await asyncio.sleep(0)
+    obstacle.go_on.set()
+    await asyncio.gather(starting, draining)
+    print((await queue.counts())["completed"])
+    await queue.close()
+
+asyncio.run(main())
+"""
+    assert printed_by(program) == ["1"]
+
+
 def test_the_waiting_thread_is_not_seen_and_delays_no_exit():
     """S13.26: the program would otherwise take an hour."""
     program = """
@@ -206,14 +253,7 @@ with freeze_time("2030-01-01", real_asyncio=True):
 
 def test_the_rest_has_all_that_the_queue_imports_late():
     """S13.26: the others belong to features that load them when a program begins to use the feature."""
-    features = (
-        "_caching.code.",
-        "_runners.",
-        "encryption",
-        "_engine.attempts.step",
-        "_engine.handlers.program",
-    )
-    features += ("_engine.loop.tuner",)
+    features = ("_runners.", "encryption", "_engine.loop.tuner")
     of_the_queue = ("durable_queue.queue", "durable_queue._core", "durable_queue._engine")
     loaded = set(printed_by("_loading.load_rest(); print(*sys.modules)"))
 

@@ -221,20 +221,3 @@ def test_a_folder_that_others_can_write_is_not_used(tool, caplog):
 
     assert "is not private to this user" in caplog.text
     assert tool.journal() == ["began", "asked", "ended"]
-
-
-def test_a_repeated_task_without_a_program_loads_no_code_that_starts_one():
-    """S34.5."""
-    source = """
-import sys
-from durable_queue import BlockingQueue, MemoryQueueStorage, TaskContext, task
-
-@task(retries=1, retry_delay=lambda _: 0)
-def flaky() -> float:
-    return 1 / (TaskContext.current().attempt - 1)
-
-with BlockingQueue(MemoryQueueStorage(), tasks=[flaky]) as queue:
-    queue.result(queue.enqueue(flaky.bind()))
-print([name for name in sys.modules if name.endswith(("_tree", ".program"))])
-"""
-    assert subprocess.check_output([sys.executable, "-c", source], text=True) == "[]\n"
