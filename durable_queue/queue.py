@@ -788,7 +788,8 @@ class DurableQueue(QueueBase):
                 function.
             priority: the priority of each run. With 0, a run has the priority of its call.
             expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
-                continues.
+                continues with the first time that has not expired. If that time has passed, its run starts at once. So
+                if `task` is a function, call this method before you start the queue.
 
         Returns:
             The `Schedule`, with the time of its next run.

@@ -185,8 +185,11 @@ def _next_run(
         last_failure=None,
         failures=(),
     )
+    # A run that has expired has made up for nothing, so a later time may still get its run.
+    has_expired = run.expires_at is not None and run.expires_at <= now
+    lateness = _expires_in(run, planned) if has_expired else None
     try:
-        at = rule.next_after(now, planned)
+        at = rule.next_after(now - (lateness or timedelta(0)), planned)
     except Exception as error:  # noqa: BLE001 - keep the schedule when a package or time zone is missing
         failure = failure_of(error, at=now, attempt=0)
         return changed(

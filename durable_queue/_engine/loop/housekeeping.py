@@ -96,6 +96,7 @@ class Housekeeping:
     def set_factory(self, name: str, factory: TaskFactory) -> None:
         """Keep the function that makes the tasks of a schedule."""
         self._factories[name] = factory
+        self._undeclared.note_function(name)
 
     def drop_factory(self, name: str) -> None:
         """Forget that function, if the schedule has one."""
@@ -105,8 +106,10 @@ class Housekeeping:
     async def plan_next_runs(self, tx: Transaction) -> None:
         """Replace the runs of schedules that a transaction starts or ends."""
         if self._status.is_started:
-            for rule, _ in tx.used_runs:
+            for rule, run in tx.used_runs:
                 self._undeclared.note_run(rule.name)
+                if rule.name not in self._factories:
+                    self._undeclared.note_run_without_function(rule.name, run.id)
         await plan_next_runs(tx, self._factories)
 
     def check_clock(self, clock: QueueClock) -> None:

@@ -296,6 +296,66 @@ async def test_a_run_that_is_too_late_is_left_out(queue, clock, notes):
     assert notes.ran == [(2.0, 1)]
 
 
+@pytest.mark.parametrize("times", [{"every": DAY}, {"cron": "0 0 * * *"}], ids=["every", "cron"])
+@pytest.mark.parametrize(
+    ("back_at", "runs"),
+    [(3 * DAY + HOUR, [73.0, 96.0]), (3 * DAY + 12 * HOUR, [96.0])],
+    ids=["in time", "late"],
+)
+async def test_an_expired_run_is_followed_by_the_first_time_that_has_not_expired(
+    queue, clock, notes, times, back_at, runs
+):
+    """S18.3: the computer is off for three days."""
+    queue.register(Work, notes)
+    await queue.schedule("daily", Work(1), expires_in=12 * HOUR, **times)
+    clock.advance(back_at)
+
+    await queue.start()
+    await advance(queue, clock, 4 * DAY - back_at)
+
+    assert notes.ran == [(hour, 1) for hour in runs]
+    assert notes.keys[0].startswith(f"daily@2030-01-0{6 - len(runs)}T00:00")
+    assert (await queue.counts())["cancelled"] == 1
+
+
+@memory_only
+@pytest.mark.parametrize(("back_at", "made_up"), [(5.5, "01"), (20.5, "09")], ids=["in time", "expired"])
+async def test_only_one_of_several_unexpired_times_is_made_up_for(queue, clock, notes, back_at, made_up):
+    """S18.3."""
+    queue.register(Work, notes)
+    await queue.schedule("hourly", Work(1), every=HOUR, expires_in=12 * HOUR)
+    clock.advance(back_at * HOUR)
+
+    await run_all(queue)
+
+    assert notes.keys == [f"hourly@2030-01-01T{made_up}:00:00.000000+00:00"]
+    assert await next_times(queue) == {"hourly": back_at + 0.5}
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("is_known_at_start", "back_at", "day", "warnings"), [(True, 3, 4, 0), (False, 3, 2, 1), (False, 1, 2, 0)]
+)
+async def test_the_log_warns_if_a_function_comes_too_late_for_a_run(
+    make_queue, clock, notes, caplog, is_known_at_start, back_at, day, warnings
+):
+    """S18.7."""
+
+    async def declare(queue):
+        await queue.schedule("daily", lambda at: Work(at.day), every=DAY, expires_in=12 * HOUR)
+
+    await declare(make_queue(work=notes))
+    clock.advance(back_at * DAY + HOUR)
+    queue = make_queue(work=notes)
+    if is_known_at_start:
+        await declare(queue)
+    await run_all(queue)
+    await declare(queue)
+
+    assert notes.ran == [(24 * back_at + 1, day)]
+    assert sum("has had the arguments of an earlier run" in line for line in caplog.messages) == warnings
+
+
 async def test_a_run_that_is_put_back_is_not_planned_twice(make_queue, clock, handler, notes):
     """S18.6: a stop with a grace puts it back; it runs again, and the schedule has one next run."""
     queue = make_queue(work=handler)

@@ -1487,7 +1487,8 @@ class Oracle:
         """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
         if run.every is not None:
             due = run.due + run.every
-            while due <= self.now:
+            has_expired = run.expires is not None and run.expires <= self.now
+            while (due + run.node.expires_in if has_expired else due) <= self.now:
                 due += run.every
             next_id = _next_run_id(run)
             self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
