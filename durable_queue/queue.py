@@ -1593,7 +1593,7 @@ class DurableQueue(QueueBase):
 
         Args:
             task_id: the id of the task that is handed off.
-            fraction: the progress, from 0 to 1.
+            fraction: the progress, from 0 to 1. A lower number counts as 0, and a higher one as 1.
             message: what is being done, in a few words. The middle of a long message is cut out.
             reference: the reference that `hand_off` returned. Without it, a late report about an earlier attempt counts
                 for the current attempt.
@@ -1603,7 +1603,7 @@ class DurableQueue(QueueBase):
             HandOffError: the task is not handed off, or it has another reference.
             QueueStateError: the queue is idle, or is a standby.
             TypeError: an argument has the wrong type.
-            ValueError: `fraction` is not from 0 to 1.
+            ValueError: `fraction` is NaN or infinite.
         """
         self._engine.begin_call()
         if self.run_state in (RunState.IDLE, RunState.STANDBY):

@@ -448,6 +448,12 @@ KEPT_AFTER_SIGTERM = Notice(
     "TaskContext.current().popen, which checks it",
 )
 
+PROGRESS_IS_NO_FRACTION = Notice(
+    "progress",
+    "a task of {} has reported a progress above 2, which counts as 1; report_progress takes a fraction from 0 to 1, "
+    "so divide a percentage by 100, and a count by the total",
+)
+
 DESCENDANT_IS_ENDED = Notice(
     "descendant",
     "a program of {} has exited, but a process that it has started was still running 2 s later, and is ended; "

@@ -150,7 +150,8 @@ class RemoteBackend(Backend):
             self.warn(notice)
 
     def warn(self, notice: Notice) -> None:
-        self._notices.append(notice)
+        if notice not in self._notices:
+            self._notices.append(notice)
 
     def note_cached_call(self, function: str) -> None:
         self._plain_calls.add(function)

@@ -66,7 +66,7 @@ class ProgressBoard:
 
         Raises:
             TypeError: an argument has the wrong type.
-            ValueError: `fraction` is not from 0 to 1.
+            ValueError: `fraction` is NaN or infinite.
         """
         return ProgressReport(
             fraction=check_fraction(fraction), message=check_message(message), at=self._clock.now()

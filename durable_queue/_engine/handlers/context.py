@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack
 
 from durable_queue._core.failures import check_decrypted
 from durable_queue._engine.handlers.backend import Backend, Spawned, current_backend
-from durable_queue._engine.handlers.reports import check_fraction, check_message
+from durable_queue._engine.handlers.reports import MOST_PLAUSIBLE_FRACTION, check_fraction, check_message
+from durable_queue._engine.notices import PROGRESS_IS_NO_FRACTION
 from durable_queue._engine.registry.arguments import Arguments, call_with
 from durable_queue._options.enqueue import EnqueueOptions, known_options
 from durable_queue._util.checks import check_delay, check_name, check_optional_delay
@@ -285,17 +286,19 @@ class TaskContext:
         throttled. After your function has returned, a report does nothing.
 
         Args:
-            fraction: the progress, from 0 to 1.
+            fraction: the progress, from 0 to 1. A lower number counts as 0, and a higher one as 1.
             message: what the task is doing, in a few words. The middle of a long message is cut out.
 
         Raises:
             TypeError: an argument has the wrong type.
-            ValueError: `fraction` is not from 0 to 1.
+            ValueError: `fraction` is NaN or infinite.
             QueueStateError: the call comes from a process that your function has forked.
         """
         self._backend.process.check()
         if not self._backend.has_ended:
             self._backend.report_progress(check_fraction(fraction), check_message(message))
+            if fraction > MOST_PLAUSIBLE_FRACTION:
+                self._backend.warn(PROGRESS_IS_NO_FRACTION)
 
     async def dependencies(self) -> list[StoredTask]:
         """Return the records of the tasks that this one has waited for, in the order of `depends_on`.

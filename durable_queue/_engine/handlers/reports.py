@@ -1,5 +1,7 @@
 """The rules for a report of progress."""
 
+import math
+
 from durable_queue._util.checks import storable
 
 PROGRESS_INTERVAL = 0.25
@@ -9,13 +11,23 @@ MESSAGE_LIMIT = 1_000
 """How many characters of a progress message are kept."""
 
 
+MOST_PLAUSIBLE_FRACTION = 2
+"""A higher fraction is probably a percentage or a count. A lower one is an estimate that was a little off."""
+
+
 def check_fraction(value: float) -> float:
-    """Return the fraction of a report; TypeError or ValueError unless it is a number from 0 to 1."""
-    if isinstance(value, bool) or not isinstance(value, (int, float)):
+    """Return the fraction of a report, clamped to the range from 0 to 1, so that no estimate fails a task.
+
+    Raises:
+        TypeError: it is no number.
+        ValueError: it is NaN or infinite.
+    """
+    # The numbers of NumPy, `decimal` and `fractions` have no common class.
+    if isinstance(value, bool) or not hasattr(value, "__float__"):
         raise TypeError(f"fraction must be a number from 0 to 1, not {type(value).__name__}")
-    if not 0 <= value <= 1:
-        raise ValueError(f"fraction must be from 0 to 1, not {value}")
-    return float(value)
+    if not (isinstance(value, int) or math.isfinite(value)):
+        raise ValueError(f"fraction must be a number from 0 to 1, not {value}")
+    return float(min(max(value, 0), 1))
 
 
 def check_message(text: str | None) -> str | None:

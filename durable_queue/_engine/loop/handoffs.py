@@ -21,8 +21,10 @@ from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Caller, Writer
+from durable_queue._engine.handlers.reports import MOST_PLAUSIBLE_FRACTION
 from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.notices import PROGRESS_IS_NO_FRACTION
 from durable_queue._util.checks import check_name
 from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundError
 from durable_queue.outcomes import Outcome, Parked
@@ -60,21 +62,27 @@ class HandOffs:
         board = self._board
         latest = board.make_report(fraction, message)
         loop = asyncio.get_running_loop()
+
+        def show(subject: Subject, current: str | None) -> None:
+            board.report(subject, latest, loop=loop, reference=current)
+            task_type = self._parts.registry.types.get(subject.task_type)
+            if task_type is not None and fraction > MOST_PLAUSIBLE_FRACTION:
+                task_type.notices.warn(PROGRESS_IS_NO_FRACTION)
+
         known = board.find_hand_off(task_id)
         attempt = self._slots.attempts.get(task_id)
         if known is not None and reference in (None, known[1]):
             # The storage is asked once for each hand-off, however many reports follow.
-            board.report(known[0], latest, loop=loop, reference=known[1])
+            show(*known)
             return
         if attempt is not None:
-            current = _early_reference(attempt, reference)
-            board.report(_subject(attempt.task), latest, loop=loop, reference=current)
+            show(_subject(attempt.task), _early_reference(attempt, reference))
             return
 
         def record(task: StoredTask | None) -> None:
             # As part of the transaction, so that the task cannot have ended since.
             if task is not None:
-                board.report(_subject(task), latest, loop=loop, reference=task.hand_off_reference)
+                show(_subject(task), task.hand_off_reference)
 
         if (
             await self._writer.submit(lambda tx: find_reported(tx, task_id, reference), on_written=record)

@@ -4,6 +4,8 @@ import asyncio
 import math
 import threading
 from datetime import timedelta
+from decimal import Decimal
+from fractions import Fraction
 
 import pytest
 
@@ -161,17 +163,49 @@ async def test_events_come_four_times_a_second_at_most(queue, clock, handler, co
 @memory_only
 @pytest.mark.parametrize(
     ("fraction", "message", "error"),
-    [(fraction, None, ValueError) for fraction in (1.01, -0.01, math.nan, math.inf)]
+    [(fraction, None, ValueError) for fraction in (math.nan, math.inf, -math.inf, Decimal("NaN"))]
     + [(fraction, None, TypeError) for fraction in (True, "0.5", None)]
     + [(0.5, b"bytes", TypeError)],
 )
 async def test_what_is_no_progress_is_refused(queue, context, fraction, message, error):
-    """S15.1, S15.2: a fraction is a number from 0 to 1 and a message a text; nothing is known of a refused report."""
+    """S15.1, S15.2: a fraction is a finite number, and a message a text; nothing is known of a refused report."""
     with pytest.raises(error, match=r"fraction|message"):
         context.report_progress(fraction, message)
     with pytest.raises(error, match=r"fraction|message"):
         await queue.report_progress(context.task_id, fraction, message)
     assert queue.progress_of(context.task_id) is None
+
+
+@memory_only
+@pytest.mark.parametrize("is_outside", [False, True], ids=["handler", "outside work"])
+@pytest.mark.parametrize(
+    ("fraction", "shown", "warnings"),
+    [
+        (1.003, 1, 0),
+        (2, 1, 0),
+        (-9e18, 0, 0),
+        (Fraction(1, 4), 0.25, 0),
+        (Decimal("0.5"), 0.5, 0),
+        (40, 1, 1),
+        pytest.param(10**400, 1, 1, id="too large for a float"),
+    ],
+)
+async def test_a_finite_number_is_clamped(queue, caplog, is_outside, fraction, shown, warnings):
+    """S15.1, S15.2."""
+
+    async def report(task, context):
+        context.hand_off("outside")
+        for _ in range(0 if is_outside else 2):
+            context.report_progress(fraction)
+
+    task_id = await submit(queue, report)
+    await queue.drain()
+    for _ in range(2 if is_outside else 0):
+        await queue.report_progress(task_id, fraction)
+
+    latest = queue.progress_of(task_id).fraction
+    assert (latest, type(latest)) == (shown, float)
+    assert ["has reported a progress above 2" in line for line in caplog.messages] == [True] * warnings
 
 
 @memory_only

@@ -146,7 +146,12 @@ async def report(context, wait):
 
 
 async def report_wrongly(context, wait):
-    context.report_progress(2)
+    context.report_progress(float("nan"))
+
+
+async def report_percent(context, wait):
+    for percent in range(101):
+        context.report_progress(percent)
 
 
 async def until_asked(context, wait, then, note=None):

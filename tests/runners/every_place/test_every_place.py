@@ -224,6 +224,12 @@ def test_the_last_progress_comes_before_the_end(place):
     assert (last.fraction, last.message, type(end)) == (1, "part 100", TaskCompleted)
 
 
+def test_progress_in_percent_fails_nothing_and_gets_one_warning(place, caplog):
+    """S15.1."""
+    assert_task(place.run(cases.report_percent), "completed")
+    assert sum("has reported a progress above 2" in line for line in caplog.messages) == 1
+
+
 def test_wrong_progress_raises_in_the_handler(place):
     assert_task(place.run(cases.report_wrongly), "failed", error_type="ValueError")
 

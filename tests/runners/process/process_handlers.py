@@ -94,7 +94,7 @@ def fail(task, context):
         "step": lambda: context.call(context.step("one", int)),
         "postpone": lambda: context.postpone(delay=timedelta(hours=1)),
         "hand_off": context.hand_off,
-        "progress": lambda: context.report_progress(2),
+        "progress": lambda: context.report_progress(float("nan")),
     }[task.text]()
 
 
