@@ -139,7 +139,7 @@ class QueueHealth:
             they are processed.
         throughput: finished attempts per second over the last minute.
         durations: how long attempts take, by type name.
-        storage_failures: how often in a row a storage operation of the worker has failed; normally 0.
+        storage_failures: how often in a row a storage operation of the worker or of `retention` has failed; normally 0.
         storage_fault: what is wrong with the storage, or None: the `StorageError.kind` of that failure, of the question
             to the consumer, or of the count. It is ``"record_locked"`` for a `RecordLockedError`, ``"certificate"``
             for a TLS certificate that is refused or missing, and ``"other"`` for an error of another class.

@@ -19,11 +19,14 @@ MAX_PURGE_INTERVAL = timedelta(hours=1)
 
 
 class Retention:
-    """Purges old completed tasks periodically, at a tenth of the retention time. Without one it does nothing."""
+    """Purges old completed tasks periodically, at a tenth of the retention time. Without one it does nothing.
+
+    A purge that fails is tried again after `storage_retry_delay`. So `health` shows a fault only while it lasts.
+    """
 
     def __init__(self, parts: Parts, writer: Writer) -> None:
         self._clock = parts.clock
-        self._faults = parts.faults
+        self._faults = parts.purge_faults
         self._keep = parts.options.retention
         self._writer = writer
         self._sweep = Sweep()
@@ -63,6 +66,7 @@ class Retention:
         if self._purging is not None:
             self._purging.cancel()
             self._purging = None
+        self._faults.clear(wrote=True, quiet=True)
 
     def _on_timer(self) -> None:
         self._timer = None
@@ -75,9 +79,13 @@ class Retention:
             self._is_due = True
             if self._purging is None or self._purging.done():
                 self._purging = asyncio.Task(self._purge_while_due(self._keep))
-        self._timer = self._clock.call_later(
-            max(MIN_PURGE_INTERVAL, min(self._keep / 10, MAX_PURGE_INTERVAL)), self._on_timer
-        )
+        self._arm(self._keep)
+
+    def _arm(self, keep: timedelta) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        interval = min(keep / 10, self._faults.delay if self._faults.consecutive else MAX_PURGE_INTERVAL)
+        self._timer = self._clock.call_later(max(MIN_PURGE_INTERVAL, interval), self._on_timer)
 
     def _read_epoch(self) -> datetime:
         """Return the wall time at monotonic zero, which changes when the wall clock jumps."""
@@ -91,6 +99,11 @@ class Retention:
             except Exception as error:  # noqa: BLE001 - the next purge tries again
                 self._sweep.reset()
                 self._faults.report("purge", error)
+                self._arm(keep)
+            else:
+                if self._faults.is_failing:
+                    self._faults.clear(wrote=True, quiet=False)
+                    self._arm(keep)
 
     async def _purge(self, keep: timedelta) -> None:
         not_after = instant_before(self._clock.now(), keep, "retention")

@@ -26,6 +26,7 @@ from durable_queue._engine.loop.resolver import Resolver
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
+from durable_queue._engine.storage_faults import Faults
 
 
 class Parts(ABC):
@@ -54,6 +55,7 @@ class Parts(ABC):
         "outages",
         "pacer",
         "progress",
+        "purge_faults",
         "ready",
         "registry",
         "resolver",
@@ -78,6 +80,8 @@ class Parts(ABC):
         self.drafter, self.encrypting = client.drafter, client.encrypting
         self._wake = writer.wake
 
+        # Apart from the worker's faults, because a success of the worker does not show that a purge would succeed.
+        self.purge_faults = Faults(clock, faults.delay, notifier, client.hooks, client.pacer)
         self.settings = OutcomeSettings(options.failure_history, options.random_fraction)
         self.timers = timers = Timers(storage, clock, status, self._wake_if_started)
         self.resolver: Resolver | None = None

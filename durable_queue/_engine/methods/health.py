@@ -39,8 +39,9 @@ def own_health(target: Target) -> QueueHealth:
     """Return the state of the queue as far as it is in memory."""
     consumer = target.consumer_if_made
     refused = consumer.failed.by_task.values() if consumer else ()
+    series = [target.faults, consumer.purge_faults] if consumer else [target.faults]
     failures, fault = max(
-        [(target.faults.consecutive, target.faults.fault)]
+        [(faults.consecutive, faults.fault) for faults in series]
         + [(single.failures, single.fault) for single in refused]
     )
     return QueueHealth(

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from durable_queue import RunState, TaskStatus
+from durable_queue import QueueStorageFailure, RunState, StorageError, TaskStatus
 from durable_queue.queue import engine_of
-from durable_queue.testing import WRITES, advance
+from durable_queue.testing import WRITES, advance, collect_events
 from tests.engine.common import (
     DAY,
     HOUR,
@@ -249,3 +249,56 @@ async def test_it_runs_at_the_start_and_then_at_a_tenth_of_its_time(make_queue, 
 
     clock.advance(TICK)
     await purged(queue, second.id)
+
+
+@pytest.fixture
+async def failing_purge(make_queue, flaky, clock, caplog):
+    """A queue whose purge of one old task has failed once, and fails until `flaky.clear()`."""
+    caplog.set_level("INFO", "durable_queue")
+    queue = make_queue(storage=flaky, retention=DAY, work=succeed)
+    await queue.enqueue(Work())
+    await run_all(queue)
+    flaky.fail_until_cleared(WRITES, error=StorageError("the disk is full", kind="full"))
+    await sweep(queue, clock)
+    return queue
+
+
+async def faults_of(queue):
+    health = await queue.health()
+    return health.storage_failures, health.storage_fault
+
+
+async def test_health_shows_a_failing_purge_until_one_succeeds(failing_purge, flaky, clock, caplog):
+    """S6.5, S15.4: the worker's own reads succeed meanwhile."""
+    queue = failing_purge
+    with collect_events(queue, QueueStorageFailure) as events:
+        for failures in 2, 3:
+            await sweep(queue, clock, SECOND)
+            await queue.drain()
+            assert await faults_of(queue) == (failures, "full")
+    assert [(event.operation, event.consecutive) for event in events] == [("purge", 2), ("purge", 3)]
+    assert "works again" not in caplog.text
+
+    flaky.clear()
+    await sweep(queue, clock, SECOND)
+
+    assert await faults_of(queue) == (0, None)
+    assert await queue.get_tasks() == []
+    assert caplog.messages[-1] == "the storage works again after 3 failures"
+
+
+@memory_only
+async def test_after_a_passing_fault_the_purge_has_its_usual_interval(failing_purge, flaky, clock):
+    """S6.5."""
+    flaky.clear()
+    await sweep(failing_purge, clock, SECOND)
+
+    assert clock.next_timer_at() == clock.now() + HOUR
+
+
+@memory_only
+async def test_a_stopped_queue_shows_no_fault_of_a_purge(failing_purge, clock):
+    """S15.4: it would never learn that the fault is over."""
+    await failing_purge.stop()
+
+    assert (await faults_of(failing_purge), clock.next_timer_at()) == ((0, None), None)

@@ -98,7 +98,6 @@ class Story:
     def __init__(self, seed, new_storage, clock):
         self.chance, self.new_storage, self.clock = Random(seed), new_storage, clock
         self.ids, self.history, self.gate = [], [], ManualGate()
-        self.has_failed_purge = False
         self.options = {
             "max_concurrent_tasks": self.chance.randint(1, 4),
             "retention": self.chance.choice([None, None, 30]),
@@ -122,7 +121,6 @@ class Story:
                     self.history.append(self.queue.stop(grace=self.chance.choice([None, 30])))
             # The text of a failure names the frames of its storage.
             self.history += [event for event in events if not hasattr(event, "operation")]
-            self.has_failed_purge |= any(getattr(event, "operation", None) == "purge" for event in events)
         return self.history
 
     def step(self):
@@ -181,13 +179,7 @@ class Story:
 def history(seed, new_storage):
     calls.clear()
     with simulate(seed=seed, sleeps_in=[sys.modules[__name__]], max_jumps=60) as clock:
-        story = Story(seed, new_storage, clock)
-        entries = [*map(repr, story.play()), *map(repr, calls)]
-    if story.has_failed_purge:
-        # The storages differ here. The worker's next turn ends the fault of a purge, even if it only reads.
-        # A poll of SQLite is such a turn, and memory is not polled.
-        return [entry.replace(" The storage is failing.", "") for entry in entries]
-    return entries
+        return [*map(repr, Story(seed, new_storage, clock).play()), *map(repr, calls)]
 
 
 def first_difference(seed):
