@@ -30,10 +30,13 @@ class Reason(NamedTuple):
     Attributes:
         names: what has changed for all calls of the function; empty if only the call's own files have changed.
         is_only_code: whether ``cache="arguments"`` would ignore all of these.
+        is_only_bytecode: whether all of these are functions or classes. A patch release of Python may compile those
+            differently, and a result does not say which patch release has computed it.
     """
 
     names: Sequence[str] = ()
     is_only_code: bool = False
+    is_only_bytecode: bool = False
 
 
 class State:
@@ -120,7 +123,9 @@ class State:
         inputs = [] if self.has_code_of(result) else self._changed_inputs(result)
         if not self.does_code_decide:
             return Reason(inputs)
-        return Reason(self.differences(result), is_only_code=not inputs)
+        changed = self.differences(result)
+        is_only_bytecode = all(any(name in code.definitions for code in self.codes) for name in changed)
+        return Reason(changed, is_only_code=not inputs, is_only_bytecode=is_only_bytecode)
 
     def differences(self, result: Result) -> list[str]:
         """Return the names of all that has changed since a result was computed, apart from the call's own files."""

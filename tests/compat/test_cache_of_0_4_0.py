@@ -10,7 +10,7 @@ import pytest
 from durable_queue.encryption import new_key
 from tests.compat.releases import THIS_RELEASE
 from tests.helpers.earlier_releases import packages_of
-from tests.script.edited import ADVICE, NO_EFFECTS
+from tests.script.edited import ADVICE, NO_EFFECTS, OR_PYTHON
 
 pytestmark = pytest.mark.slow
 
@@ -59,7 +59,7 @@ def test_its_entries_give_hits_and_then_have_names(upgrade, new_store, keys):
     assert start() == (RESULT, [])
 
     Path("cached_helpers.py").write_text("def shout(text): return text")
-    line = f"ask runs again, because shout has changed.{ADVICE}"
+    line = f"ask runs again, because shout has changed{OR_PYTHON}.{ADVICE}"
     assert start() == ("ask ask -> small a 0 small a 1 6", [line])
 
 

@@ -98,4 +98,4 @@ def test_an_edit_is_named_once_this_release_has_seen_the_run(release, new_store)
     stdout, stderr = start([store], caches, source=SOURCE.replace('"merge"', '"edited"'))
 
     assert stdout == "send-b A B"
-    assert stderr.startswith("merge has been edited, but is not called again,")
+    assert stderr.startswith("the code of merge has changed, but merge is not called again,")

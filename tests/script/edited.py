@@ -18,6 +18,7 @@ from tests.script import world
 ADVICE = (
     ' To keep its results, use cache="arguments". Each later edit that matters then needs a higher version=.'
 )
+OR_PYTHON = ", by an edit or by an update of Python"
 NO_EFFECTS = " The effects of those calls, such as writes to a database, are not restored."
 
 

@@ -60,7 +60,7 @@ def store(edited):
     ("source", "result", "reason"),
     [
         (MERGE.replace("staging", "live"), ["alive", "blive"], "TARGET has changed"),
-        (EDITED_ROOT, ["astaging", "bstaging", "cstaging"], "merge has been edited"),
+        (EDITED_ROOT, ["astaging", "bstaging", "cstaging"], "the code of merge has changed"),
     ],
     ids=["global", "code"],
 )
@@ -73,7 +73,8 @@ def test_a_changed_root_begins_anew_if_nothing_has_completed(start, source, resu
 def test_a_changed_root_is_named_if_calls_would_be_repeated(start):
     """S30.3, S30.4, S30.13: the error says it before its advice, and it is said again in the next run."""
     start(MERGE, "b")
-    line = f"merge has been edited, but is not called again, because 1 completed call of send would be repeated.{FRESH}"
+    harm = "1 completed call of send would be repeated"
+    line = f"the code of merge has changed, but merge is not called again, because {harm}.{FRESH}"
 
     error, calls, lines = start(EDITED_ROOT, "b")
     assert (calls, lines) == (["b"], [line])
@@ -209,7 +210,7 @@ def test_a_task_function_that_the_root_calls_plainly_is_its_code(start, binding)
 
 def test_an_edited_child_is_named_as_long_as_it_has_results_of_other_code(start):
     """S30.13, S30.16: going back to the first code leaves the result of the second."""
-    kept = f"send has been edited, but the finished calls of send are not repeated.{REPEAT}"
+    kept = f"the code of send has changed, but the finished calls of send are not repeated.{REPEAT}"
     source = EDITED_ROOT
     start(source, "b", "c")
     assert start(source.replace("+ target", "+ '!'"), "c")[2] == [kept]
@@ -480,7 +481,7 @@ def test_an_outdated_call_runs_again_and_the_cache_says_why(start):
     start(CACHED, "b")
     _, calls, [line] = start(CACHED.replace("return row", "return row * 2"))
     assert calls == ["a", "b", "merge"]
-    assert line.startswith("send runs again, because subject has changed.")
+    assert line.startswith("send runs again, because subject has changed, by an edit")
 
 
 CRAWL = """
@@ -498,7 +499,9 @@ def test_cached_calls_that_have_spawned_are_not_repeated(start):
     assert start(CRAWL, "3", call="visit.bind(0)")[1:] == (["2", "3"], [])
     _, calls, lines = start(CRAWL.replace("< 3", "< 2"), call="visit.bind(0)")
     assert calls == ["3"]
-    assert lines[0].startswith("visit has been edited, but is not called again, because 2 completed calls")
+    assert lines[0].startswith(
+        "the code of visit has changed, but visit is not called again, because 2 completed calls"
+    )
 
 
 def test_cached_calls_of_a_root_that_has_spawned_are_safe_to_repeat(start):

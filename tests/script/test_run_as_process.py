@@ -304,7 +304,9 @@ def test_an_edit_after_a_kill_is_named():
         pass
     Path("edited.py").write_text(Path(TOOL[1]).read_text().replace('"bad input"', '"other input"'))
     done = subprocess.run([sys.executable, "edited.py", "a", "b"], capture_output=True, text=True, check=True)
-    assert done.stderr.startswith("plain has been edited, but the finished calls of plain are not repeated.")
+    assert done.stderr.startswith(
+        "the code of plain has changed, but the finished calls of plain are not repeated."
+    )
 
 
 class Terminal:

@@ -276,7 +276,9 @@ def test_an_ignored_edit_is_named(edited):
     fail(calls(edited.load(source).f, "ab"), edited.storage, "b")
     second = edited(f"{source} * 2", "[f.bind('a'), f.bind('b')]")
     assert second.result == ["a", "bb"]
-    assert second.lines[0].startswith("f has been edited, but the finished calls of f are not repeated.")
+    assert second.lines[0].startswith(
+        "the code of f has changed, but the finished calls of f are not repeated."
+    )
 
 
 def test_the_root_is_not_taken_for_a_renamed_function(edited):

@@ -46,7 +46,7 @@ class Code:
     Attributes:
         scope: says which modules count.
         digest: covers the loaded code, and the plain data that it reads. Comments, line numbers and the process do not
-            count, but the minor version of Python does.
+            count. The minor version of Python does, and so does a patch release that changes the bytecode.
         parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
         defaults: by parameter, the name and the digest of its default.
         instance: those of `parts` that are the class and the plain data of a method's instance.
@@ -82,6 +82,11 @@ class Code:
             self.digest = os.urandom(16).hex()
             self.blind_spots, self.settings = BlindSpots([], [], [], [], {}, {}), Settings((), parts)
             self.assignments = Assignments(None, ())
+
+    @cached_property
+    def definitions(self) -> set[str]:
+        """The names of those `parts` that are functions or classes."""
+        return {part.name for part in self._parts.found if part.kind is Kind.DEFINITION}
 
     @cached_property
     def same_in_each_process(self) -> dict[str, str]:

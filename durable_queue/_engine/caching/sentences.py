@@ -40,7 +40,8 @@ def runs_again(function: str, reason: Reason, *, only_some: bool) -> str:
     """Return the line before the first call that runs again for a reason that all calls of its function share."""
     start = f"Some calls of {function} run" if only_some else f"{function} runs"
     advice = _KEEP_RESULTS if reason.is_only_code else ""
-    return f"{start} again, because {have_changed(reason.names)}.{advice}"
+    cause = ", by an edit or by an update of Python" if reason.is_only_bytecode else ""
+    return f"{start} again, because {have_changed(reason.names)}{cause}.{advice}"
 
 
 def goes_back(function: str, names: Sequence[str], *, only_some: bool) -> str:

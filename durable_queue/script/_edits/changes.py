@@ -41,10 +41,11 @@ class Edits:
             harm: a clause about what a new beginning would do.
             cache: its verdict on the completed calls of cached functions.
         """
-        lines, of_root = [], _clause(self.root.type, changed := self._of_root())
+        lines, of_root = [], _clause(self.root.type, self._of_root())
         if of_root:
-            subject = "" if changed == [names.OWN_CODE] else f" {self.root.type}"
-            lines.append(f"{of_root}, but{subject} is not called again, because {harm}. {TO_BEGIN_ANEW}")
+            lines.append(
+                f"{of_root}, but {self.root.type} is not called again, because {harm}. {TO_BEGIN_ANEW}"
+            )
         functions_by_clause = defaultdict(list)
         for function, tasks in self._finished_by_function().items():
             for clause in self._of_calls(function, tasks, cache):
@@ -132,12 +133,7 @@ class Edits:
 
 
 def _clause(function: str, changed: Sequence[str]) -> str:
-    """Return the clause that a function has been edited or that other things have changed; empty if nothing has."""
-    others = [f"the version of {function}" if one == names.VERSION else one for one in changed]
-    clauses = []
-    if names.OWN_CODE in others:
-        others.remove(names.OWN_CODE)
-        clauses.append(f"{function} has been edited")
-    if others:
-        clauses.append(have_changed(others))
-    return " and ".join(clauses)
+    """Return the clause that the code of a function or other things have changed; empty if nothing has."""
+    # Not "has been edited", because a patch release of Python may change the bytecode too.
+    own = {names.OWN_CODE: f"the code of {function}", names.VERSION: f"the version of {function}"}
+    return have_changed([own.get(name, name) for name in changed]) if changed else ""

@@ -9,7 +9,7 @@ import pytest
 
 from durable_queue import BlockingQueue
 from tests.caching.edits import sides
-from tests.script.edited import ADVICE, function
+from tests.script.edited import ADVICE, OR_PYTHON, function
 
 TOOL = """
 class Tool:
@@ -35,6 +35,8 @@ EDITS = {
     "Api has": "class Api:\n def __len__(self): return «1¦2»" + function("len(Api())"),
     "A, B, C and 2 more have": "A = B = C = D = E = «1¦2»" + function("[A, B, C, D, E]"),
 }
+OF_BYTECODE = {"its code", "inner", "kept", "TABLE", "Api.get", "Api", "build"}
+"""The names of functions and classes, which a patch release of Python may compile differently."""
 
 
 @pytest.mark.parametrize("names", EDITS)
@@ -43,7 +45,8 @@ def test_the_line_names_what_has_changed(edited, names):
     before, after = sides(EDITS[names])
     assert [edited(before)[1:] for _ in range(2)] == [(1, [], []), (0, [], [])]
 
-    assert edited(after)[1:] == (1, [f"f runs again, because {names} changed.{ADVICE}"], [])
+    cause = OR_PYTHON if names.removesuffix(" has") in OF_BYTECODE else ""
+    assert edited(after)[1:] == (1, [f"f runs again, because {names} changed{cause}.{ADVICE}"], [])
 
 
 def test_a_global_that_only_an_edit_has_brought_in_is_not_named(edited):
@@ -54,7 +57,7 @@ def test_a_global_that_only_an_edit_has_brought_in_is_not_named(edited):
     before, after = sides(source)
     edited(before)
 
-    assert edited(after).lines == [f"f runs again, because its code has changed.{ADVICE}"]
+    assert edited(after).lines == [f"f runs again, because its code has changed{OR_PYTHON}.{ADVICE}"]
 
 
 @pytest.mark.parametrize("values", [("old secret", "new secret"), (None, "secret"), ("secret", None)])
@@ -252,7 +255,7 @@ def test_an_edit_in_another_module_of_the_user_is_seen(edited, case):
 
     runs = [edited(statement + function(body), helpers=one) for one in (before, before, after)]
 
-    line = f"f runs again, because {name} has changed.{ADVICE}"
+    line = f"f runs again, because {name} has changed{OR_PYTHON if name in OF_BYTECODE else ''}.{ADVICE}"
     assert runs == [(1, 1, [], []), (1, 0, [], []), (2, 1, [line], [])]
 
 

@@ -11,20 +11,22 @@ from collections import Counter, defaultdict
 from tests.generated.cached_programs import probe
 from tests.generated.cached_programs.differences import require
 from tests.generated.cached_programs.model import OWN_CODE, OWN_FILES, Reason
-from tests.script.edited import ADVICE, NO_EFFECTS
+from tests.script.edited import ADVICE, NO_EFFECTS, OR_PYTHON
 
 RUNS_AGAIN, GOES_BACK = "runs again", "goes back"
 BEGINS_ANEW, IS_KEPT = "begins anew", "is kept"
 
 _SOME = "Some calls of "
 _LINES = {
-    RUNS_AGAIN: rf"(?:{_SOME})?(\w+) runs? again, because (.+) ha(?:s|ve) changed\.({re.escape(ADVICE)})?",
+    RUNS_AGAIN: (
+        rf"(?:{_SOME})?(\w+) runs? again, because (.+) ha(?:s|ve) changed(?:{OR_PYTHON})?\.({re.escape(ADVICE)})?"
+    ),
     GOES_BACK: rf"(?:{_SOME})?(\w+) (?:takes its|take their) results from before the change of (.+)\.(){NO_EFFECTS}",
 }
 _UNSET = " was set by root and is unset now"
 _CHANGES = [
     (BEGINS_ANEW, rf"Beginning anew, because (.+?)(?:{_UNSET})?\.()"),
-    (IS_KEPT, r"(.+), but(?: root)? is not called again, because .+ would be repeated\.()"),
+    (IS_KEPT, r"(.+), but root is not called again, because .+ would be repeated\.()"),
     (IS_KEPT, rf"(.+){_UNSET}, because finished calls are not repeated\.()"),
     (IS_KEPT, r"(.+), but the finished calls of (.+) are not repeated\."),
 ]
@@ -94,7 +96,7 @@ class Output:
                 self._has_shortened_changes |= _is_shortened(line)
                 for function in _names_in(match[2] or "root"):
                     self.changes[topic, function] |= _names_in(
-                        clause.replace(f"{function} has been edited", OWN_CODE)
+                        clause.replace(f"the code of {function}", OWN_CODE)
                     )
                 return True
         return False
