@@ -396,7 +396,7 @@ class DurableQueue(QueueBase):
         retries: float | None = None,
         retry_policy: RetryPolicy | None = None,
         retry_if: Callable[[BaseException], bool] | None = None,
-        retry_delay: Callable[[BaseException], Duration | None] | None = None,
+        retry_delay: Duration | Callable[[BaseException], Duration | None] | None = None,
         timeout: Duration | None = None,
         rerun_interrupted: bool | None = None,
         max_concurrent: int | None = None,
@@ -429,8 +429,8 @@ class DurableQueue(QueueBase):
             retry_if: a function that gets the exception and returns whether to retry. By default every exception may be
                 retried. The function gets an exception group as a whole. If it declines a group of one error, it is
                 asked about that error too. The same holds for `retry_delay`.
-            retry_delay: a function that gets the exception and returns how long to wait. If it returns None, the usual
-                wait applies.
+            retry_delay: a fixed wait before each retry, or a function that gets the exception and returns how long to
+                wait. If the function returns None, the usual wait applies.
             timeout: how long one attempt may take. A function in a thread has to check for the timeout, with
                 `TaskContext.raise_if_cancelled`.
             rerun_interrupted: with True, a task that a crash interrupts runs again, and no attempt is used up. With
@@ -968,6 +968,17 @@ class DurableQueue(QueueBase):
         finally:
             if self._own_storage is not None:
                 await self._own_storage.close()
+
+    if not TYPE_CHECKING:
+        # Type checkers do not see these, so they still report a plain `with`.
+
+        def __enter__(self) -> None:
+            raise TypeError(
+                "a DurableQueue needs `async with`; in a program without asyncio, use `with BlockingQueue(...)`"
+            )
+
+        def __exit__(self, *_: object) -> None:
+            pass
 
     # Wait
 

@@ -38,7 +38,7 @@ class RegisterOptions(TypedDict, total=False):
     retries: float | None
     retry_policy: durable_queue.RetryPolicy | None
     retry_if: Callable[[BaseException], bool] | None
-    retry_delay: Callable[[BaseException], Duration | None] | None
+    retry_delay: Duration | Callable[[BaseException], Duration | None] | None
     timeout: Duration | None
     rerun_interrupted: bool | None
     max_concurrent: int | None

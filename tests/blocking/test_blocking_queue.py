@@ -81,8 +81,8 @@ def test_a_verb_that_forwards_passes_its_arguments_to_its_namesake(queue, name):
     assert inspect.unwrap(getattr(BlockingQueue, name)) is method
     with pytest.raises(TypeError, match=r"unexpected .* 'wrong'"):
         verb(*positional, wrong=None)
-    # The constructor names its only positional parameter itself.
-    if name != "__init__":
+    # These two have errors of their own for a further positional argument.
+    if name not in ("__init__", "enqueue"):
         with pytest.raises(TypeError, match=rf"^DurableQueue\.{name}\(\) takes .* {len(positional) + 2} "):
             verb(*positional, None)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,10 @@ def why_unknown(task: Any, registered: Collection[object], type_names: Collectio
         return f"{task.__name__} is a task function; enqueue a call of it: {task.__name__}.bind(...)"
     if path := django_path_of(task):
         return about_django_task(path)
+    if type(task) in (list, tuple, set) or isinstance(task, Iterator):
+        return (
+            f"a {type(task).__name__} is not a task; give each call on its own, or all of them to enqueue_all"
+        )
     kind, name = type(task).__qualname__, getattr(type(task), "task_type", None)
     if name is None and type(task).__module__ == "builtins":
         return (

@@ -95,6 +95,27 @@ async def test_retry_delay_may_choose_the_wait(queue, clock, answer):
     assert events[1].next_attempt_at == began + delay
 
 
+@memory_only
+@pytest.mark.parametrize(("given", "delay"), [(5, 5 * SECOND), (0.5, SECOND / 2), (NOW, NOW)])
+async def test_retry_delay_may_be_a_fixed_wait(queue, clock, given, delay):
+    """S5.2."""
+    began = clock.now()
+    with collect_events(queue, TaskStarted) as events:
+        await submit(queue, Failing(2), retries=2, retry_delay=given)
+        await advance(queue, clock, 2 * delay)
+
+    assert [event.at for event in events] == [began, began + delay, began + 2 * delay]
+
+
+@pytest.mark.parametrize(
+    ("given", "kind"), [("5", TypeError), (True, TypeError), (-1, ValueError), (math.inf, ValueError)]
+)
+def test_a_fixed_retry_delay_is_checked_at_the_registration(given, kind):
+    """S5.2."""
+    with pytest.raises(kind, match="retry_delay"):
+        DurableQueue(MemoryQueueStorage()).register(Work, Failing(1), retries=1, retry_delay=given)
+
+
 @pytest.mark.parametrize("option", ["retry_if", "retry_delay"])
 def test_a_coroutine_function_cannot_decide_about_a_retry(option):
     """S5.2: its answer would come too late, and what it returns at once would mean yes; so it is refused."""
