@@ -243,7 +243,7 @@ def test_without_the_right_to_write_it_is_refused_at_open(what):
     # Not in pytest's folder, which other users cannot enter; root ignores modes and becomes somebody else.
     user = 65534 if os.geteuid() == 0 else os.geteuid()
     with tempfile.TemporaryDirectory() as outside:
-        folder = Path(outside)
+        folder = Path(outside).resolve()
         path = folder / "queue.db"
         run_python(_OPEN, path, os.geteuid())
         path.chmod(0o444 if what == "file" else 0o666)
@@ -263,7 +263,7 @@ def test_without_the_right_to_write_it_is_refused_at_open(what):
 def test_a_lock_file_of_another_user_is_named(owner, mode):
     """S7.9: in a folder like /tmp, where each user may delete only what is his, the way out is told."""
     with tempfile.TemporaryDirectory() as outside:
-        folder = Path(outside)
+        folder = Path(outside).resolve()
         path = folder / "queue.db"
         folder.chmod(0o1777)
         run_python(_OPEN, path, 0)
