@@ -440,7 +440,7 @@ os.login_tty(terminal)
 assert os.system("stty tostop") == 0
 with BlockingQueue(SqliteQueueStorage(sys.argv[1])) as queue:
     queue.register(Call, dispatch, run_in="process", timeout=timedelta(seconds=20))
-    print(queue.wait(queue.enqueue(Call("use_terminal"))).status, "with the queue")
+    print(queue.wait(queue.enqueue(Call("use_terminal"))).status, "with the queue", flush=True)
 shown = b""
 while b"with the queue" not in shown:
     shown += os.read(screen, 1000)
