@@ -23,7 +23,7 @@ def convert(video: Path, target: Path) -> Path:
         for line in ffmpeg.stdout or ():
             name, _, value = line.strip().partition("=")
             if name == "out_time_us" and value.isdigit():
-                context.report_progress(min(int(value) / 1e6 / seconds, 1))
+                context.report_progress(int(value) / 1e6 / seconds)
     return part.replace(target)
 
 
