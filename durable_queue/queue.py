@@ -30,6 +30,7 @@ import cattrs
 
 import durable_queue
 from durable_queue._core.failures import failure_of
+from durable_queue._engine.client.open_writes import OpenWrite
 from durable_queue._engine.client.parts import Options
 from durable_queue._engine.drafting import Node
 from durable_queue._engine.engine import Engine
@@ -164,7 +165,7 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
             try:
                 if name == "enqueue" and len(args) > 1:
                     raise TypeError(_ONE_CALL_ONLY)
-                with self._engine.open_writes.of(name) if writes else nullcontext():
+                with OpenWrite(self._engine.open_writes, name) if writes else nullcontext():
                     if self._own_storage is not None and opens:
                         await self._open_own_storage()
                     return await method(self, *args, **options)

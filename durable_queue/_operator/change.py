@@ -7,6 +7,7 @@ from typing import Literal
 import attrs
 
 from durable_queue._core.operations import refusal_without_consumer
+from durable_queue._engine.client.open_writes import OpenWrite
 from durable_queue._engine.methods.operations import Retry
 from durable_queue.errors import TaskStateError
 from durable_queue.preview import Preview, retry_keeping_time
@@ -77,7 +78,7 @@ class Change:
             # A consumer of an earlier release cannot read this request, so it is sent only where it makes a difference.
             request = Retry(task_id, None, keeps_time=True, without=tuple(self.without), **options)
             engine = engine_of(queue)
-            with engine.open_writes.of("retry"):
+            with OpenWrite(engine.open_writes, "retry"):
                 await engine.dispatcher.call(request, engine.begin_call)
         else:
             await queue.retry(task_id, dependents=self.dependents, causes=self.causes, fresh=self.fresh)

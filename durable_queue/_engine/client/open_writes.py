@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.errors import QueueClosedError, QueueStateError
@@ -23,33 +21,33 @@ class OpenWrites:
 
     def __init__(self, status: RunStatus) -> None:
         self._status = status
-        self._methods: dict[object, str] = {}
+        self._calls: dict[OpenWrite, None] = {}
         self._none_left: asyncio.Future[None] | None = None
         self._is_refusing = False
 
-    @contextmanager
-    def of(self, method: str) -> Iterator[None]:
-        """Return a block during which a call of a method counts as open."""
+    def add(self, call: OpenWrite) -> None:
+        """Count a call as open, or raise QueueClosedError."""
         if self._is_refusing:
             raise QueueClosedError(CLOSED)
-        self._methods[token := object()] = method
-        try:
-            yield
-        except QueueStateError:
-            if self._status.is_closing and token in self._methods:
-                _warn_of_loss(method)
-            raise
-        finally:
-            self._methods.pop(token, None)
-            if self._none_left is not None and not (self._methods or self._none_left.done()):
-                self._none_left.set_result(None)
+        self._calls[call] = None
+
+    def remove(self, call: OpenWrite, error: BaseException | None) -> None:
+        """Note that a call has ended, with its error if it has raised one."""
+        if call not in self._calls:
+            # It has been given up.
+            return
+        del self._calls[call]
+        if self._status.is_closing and isinstance(error, QueueStateError):
+            _warn_of_loss(call.method)
+        if self._none_left is not None and not (self._calls or self._none_left.done()):
+            self._none_left.set_result(None)
 
     async def wait(self, seconds: float) -> None:
         """Wait until no call is open, for some real seconds at most."""
         loop = asyncio.get_running_loop()
         end = loop.time() + seconds
         # A caller whose call has ended may have made its next one by the time that this wakes up.
-        while self._methods and loop.time() < end:
+        while self._calls and loop.time() < end:
             self._none_left = loop.create_future()
             await asyncio.wait([self._none_left], timeout=end - loop.time())
 
@@ -59,9 +57,28 @@ class OpenWrites:
 
     def give_up(self) -> None:
         """Log the calls that are still open."""
-        methods, self._methods = self._methods, {}
-        for method in methods.values():
-            _warn_of_loss(method)
+        calls, self._calls = self._calls, {}
+        for call in calls:
+            _warn_of_loss(call.method)
+
+
+class OpenWrite:
+    """The block during which one call of a method is open.
+
+    It is a class because every enqueue passes it, and `contextmanager` costs several times as much.
+    """
+
+    __slots__ = ("_writes", "method")
+
+    def __init__(self, writes: OpenWrites, method: str) -> None:
+        self._writes = writes
+        self.method = method
+
+    def __enter__(self) -> None:
+        self._writes.add(self)
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        self._writes.remove(self, error)
 
 
 def _warn_of_loss(method: str) -> None:
