@@ -789,8 +789,7 @@ class DurableQueue(QueueBase):
                 function.
             priority: the priority of each run. With 0, a run has the priority of its call.
             expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
-                continues with the first time that has not expired. If that time has passed, its run starts at once. So
-                if `task` is a function, call this method before you start the queue.
+                continues. If a later time has been missed too, and has not expired, the latest such time gets a run.
 
         Returns:
             The `Schedule`, with the time of its next run.

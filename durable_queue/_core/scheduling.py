@@ -163,13 +163,53 @@ async def plan_next_runs(tx: Transaction, factories: Mapping[str, TaskFactory]) 
     runs, tx.used_runs = tx.used_runs, []
     for rule, run in runs:
         # A deterministic id: a transaction that is repeated after a partial write finds the successor stored.
-        next_id = blake2b(run.id.encode(), digest_size=16).hexdigest()
+        next_id = _successor_id(run)
         if not await _is_stored(tx, next_id):
             # Another queue, with a count of its own, may have made the run.
             sequence = await tx.take_sequences(above=run.sequence)
             tx.put(
                 _next_run(rule, changed(run, id=next_id, sequence=sequence), tx.now, factories), "enqueued"
             )
+
+
+def _successor_id(run: StoredTask) -> str:
+    return blake2b(run.id.encode(), digest_size=16).hexdigest()
+
+
+async def make_up_after(tx: Transaction, expired: StoredTask, factories: Mapping[str, TaskFactory]) -> None:
+    """Move the successor of an expired run back to the latest time that has passed, if that time has not expired.
+
+    An earlier time would have less left of its `expires_in`. Behind a backlog, each run would then expire in turn.
+    """
+    try:
+        run = await tx.get(_successor_id(expired))
+    except CorruptRecordError:
+        return
+    # The successor may have started or ended since, or the schedule may have been changed.
+    if run is None or run.status is not TaskStatus.PENDING or run.schedule != expired.schedule:
+        return
+    rule, planned = run.schedule, run.next_attempt_at
+    if rule is None or planned is None or (expires_in := _expires_in(run, planned)) is None:
+        return
+    at = _latest_time(rule, expired.next_attempt_at, after=tx.now - expires_in, until=tx.now)
+    if at is not None and at < planned:
+        tx.put(_rescheduled(rule, changed(run, updated_at=tx.now), at, planned, factories))
+
+
+def _latest_time(
+    rule: ScheduleRule, planned: datetime | None, *, after: datetime, until: datetime
+) -> datetime | None:
+    """Return the last time of a rule in a span, of those that follow the time `planned`; None if there is none."""
+    latest = None
+    # By bisection, because a rule only tells its next time, and a long span may have millions.
+    end = until
+    while (first := rule.next_after(after, planned)) <= until:
+        middle = first + (end - first) / 2
+        if (following := rule.next_after(middle, planned)) <= until:
+            latest = after = following
+        else:
+            latest, after, end = first, first, middle
+    return latest
 
 
 def _next_run(
@@ -185,11 +225,8 @@ def _next_run(
         last_failure=None,
         failures=(),
     )
-    # A run that has expired has made up for nothing, so a later time may still get its run.
-    has_expired = run.expires_at is not None and run.expires_at <= now
-    lateness = _expires_in(run, planned) if has_expired else None
     try:
-        at = rule.next_after(now - (lateness or timedelta(0)), planned)
+        at = rule.next_after(now, planned)
     except Exception as error:  # noqa: BLE001 - keep the schedule when a package or time zone is missing
         failure = failure_of(error, at=now, attempt=0)
         return changed(

@@ -42,6 +42,7 @@ class Draining:
         status, writer, worker, began = self._status, self._writer, self._worker, self._clock.monotonic()
         if status.state is not RunState.RUNNING:
             raise QueueStateError(f"the queue is {status.state.value}; only a started one can be drained")
+        self._parts.expired_runs.end_wait()
         more_seen_at: int | None = None
 
         def is_over() -> bool:

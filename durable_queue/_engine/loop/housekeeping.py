@@ -10,9 +10,10 @@ from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import end_expired
 from durable_queue._core.recovery import replan_batch, review
 from durable_queue._core.reviving import revive_for
-from durable_queue._core.scheduling import TaskFactory, plan_next_runs
+from durable_queue._core.scheduling import TaskFactory, make_up_after, plan_next_runs
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.errors import failed_outcome
+from durable_queue._engine.loop.expired_runs import ExpiredRuns
 from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.ready_indexes import ReadyIndexes
 from durable_queue._engine.loop.resolver import Resolver
@@ -35,6 +36,7 @@ class _Taken:
         self.is_replanning = is_replanning
         self.to_review: list[str] = []
         self.deadlines: list[tuple[datetime, str]] = []
+        self.expired_runs: dict[str, StoredTask] = {}
 
 
 class Housekeeping:
@@ -49,6 +51,7 @@ class Housekeeping:
         *,
         ready: ReadyIndexes,
         undeclared: UndeclaredSchedules,
+        expired_runs: ExpiredRuns,
         resolver: Resolver | None,
     ) -> None:
         self._status = status
@@ -58,6 +61,7 @@ class Housekeeping:
         self._timers = timers
         self._ready = ready
         self._undeclared = undeclared
+        self._expired_runs = expired_runs
         self._factories: dict[str, TaskFactory] = {}
         self._to_review: list[str] = []
         self._taken: _Taken | None = None
@@ -96,7 +100,6 @@ class Housekeeping:
     def set_factory(self, name: str, factory: TaskFactory) -> None:
         """Keep the function that makes the tasks of a schedule."""
         self._factories[name] = factory
-        self._undeclared.note_function(name)
 
     def drop_factory(self, name: str) -> None:
         """Forget that function, if the schedule has one."""
@@ -106,10 +109,11 @@ class Housekeeping:
     async def plan_next_runs(self, tx: Transaction) -> None:
         """Replace the runs of schedules that a transaction starts or ends."""
         if self._status.is_started:
-            for rule, run in tx.used_runs:
+            for rule, _ in tx.used_runs:
                 self._undeclared.note_run(rule.name)
-                if rule.name not in self._factories:
-                    self._undeclared.note_run_without_function(rule.name, run.id)
+        for rule, run in tx.used_runs:
+            if run.expires_at is not None and run.expires_at <= tx.now:
+                self._expired_runs.add(rule.name, run)
         await plan_next_runs(tx, self._factories)
 
     def check_clock(self, clock: QueueClock) -> None:
@@ -136,6 +140,9 @@ class Housekeeping:
             self._types_checked = registrations
         if self._is_replanning:
             await self._replan(tx)
+        taken.expired_runs = self._expired_runs.take_due()
+        for run in taken.expired_runs.values():
+            await make_up_after(tx, run, self._factories)
         taken.to_review = self._to_review[:HOUSEKEEPING_BATCH]
         del self._to_review[:HOUSEKEEPING_BATCH]
         taken.deadlines = timers.take_deadlines(tx.now)
@@ -163,6 +170,8 @@ class Housekeeping:
         if taken is not None:
             self.review_later(taken.to_review)
             self._timers.put_back_deadlines(taken.deadlines)
+            for name, run in taken.expired_runs.items():
+                self._expired_runs.add(name, run)
             if taken.is_replanning:
                 self._begin_replanning()
             self._timers.ask_for_housekeeping()

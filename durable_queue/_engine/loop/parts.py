@@ -15,6 +15,7 @@ from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Writer
+from durable_queue._engine.loop.expired_runs import ExpiredRuns
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.handoffs import HandOffs
 from durable_queue._engine.loop.housekeeping import Housekeeping
@@ -40,6 +41,7 @@ class Parts(ABC):
         "clock",
         "drafter",
         "encrypting",
+        "expired_runs",
         "failed",
         "faults",
         "hand_offs",
@@ -80,7 +82,7 @@ class Parts(ABC):
         self.drafter, self.encrypting = client.drafter, client.encrypting
         self._wake = writer.wake
 
-        # Apart from the worker's faults, because a success of the worker does not show that a purge would succeed.
+        # Kept separate from the worker's faults, because a success of the worker says nothing about a purge.
         self.purge_faults = Faults(clock, faults.delay, notifier, client.hooks, client.pacer)
         self.settings = OutcomeSettings(options.failure_history, options.random_fraction)
         self.timers = timers = Timers(storage, clock, status, self._wake_if_started)
@@ -132,6 +134,7 @@ class Parts(ABC):
         # What the worker has yet to write
         self.ready = ready = ReadyIndexes(storage, clock, registry, limiter, slots)
         self.undeclared = UndeclaredSchedules(clock)
+        self.expired_runs = ExpiredRuns(clock, self._do_housekeeping)
         self.housekeeping = Housekeeping(
             status,
             registry,
@@ -139,6 +142,7 @@ class Parts(ABC):
             timers,
             ready=ready,
             undeclared=self.undeclared,
+            expired_runs=self.expired_runs,
             resolver=self.resolver,
         )
         self.failed = FailedWrites(
@@ -161,6 +165,10 @@ class Parts(ABC):
     def _wake_if_started(self) -> None:
         if self.status.is_started:
             self._wake()
+
+    def _do_housekeeping(self) -> None:
+        self.timers.ask_for_housekeeping()
+        self._wake_if_started()
 
     @abstractmethod
     def _prepare_exit(self, attempt: Attempt) -> Awaitable[bool]:

@@ -1,4 +1,4 @@
-"""Warns of stored schedules that run although the program does not declare them, or declares them too late."""
+"""Warns of stored schedules that run although the program no longer declares them, as after a rename."""
 
 from __future__ import annotations
 
@@ -23,8 +23,6 @@ class UndeclaredSchedules:
         self._program_declares = False
         self._known: set[str] = set()
         self._suspects: set[str] = set()
-        self._first_runs: dict[str, str] = {}
-        self._repeated: set[str] = set()
         self._timer: TimerHandle | None = None
         self._has_warned = False
 
@@ -39,28 +37,9 @@ class UndeclaredSchedules:
         self._known.add(name)
         self._suspects.discard(name)
 
-    def note_function(self, name: str) -> None:
-        """Note that a function makes the calls of a schedule from now on, and warn if it has missed a run."""
-        if name in self._repeated:
-            logger.warning(
-                "a run of the schedule %r has had the arguments of an earlier run, because its function was not known "
-                "yet; make the queue with start=False, call schedule, and then start the queue",
-                name,
-                extra={"task_id": None, "task_type": None},
-            )
-        self._repeated.discard(name)
-        self._first_runs.pop(name, None)
-
-    def note_run_without_function(self, name: str, run_id: str) -> None:
-        """Note a run whose successor gets a copy of its call. The first such run was planned by an earlier program."""
-        if self._first_runs.setdefault(name, run_id) != run_id:
-            self._repeated.add(name)
-
     def note_removed(self, name: str) -> None:
         """Forget a schedule that has ended."""
         self._known.discard(name)
-        self._repeated.discard(name)
-        self._first_runs.pop(name, None)
         self._suspects.discard(name)
 
     def note_run(self, name: str) -> None:

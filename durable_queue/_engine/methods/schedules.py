@@ -74,6 +74,10 @@ def run_factory(drafter: Drafter, task: Any, options: dict[str, Any]) -> StoredT
             raise ValueError(
                 "a scheduled call cannot take outputs; schedule a task function that returns this call's output"
             )
+        if nodes[0].options.get("expires_in") is not None:
+            raise ValueError(
+                "a scheduled call cannot have the option expires_in; give expires_in= to schedule"
+            )
         if others := {name for name, value in nodes[0].options.items() if value is not None} - _OF_SCHEDULES:
             raise ValueError(
                 f"a scheduled call cannot have the option {min(others)}, only retry_policy and priority; "

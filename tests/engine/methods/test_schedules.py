@@ -5,8 +5,9 @@ import sys
 
 import pytest
 
-from durable_queue import PayloadError, QueueInUseError, TaskStatus, UnknownTaskTypeError
-from durable_queue.testing import FAKE_START, advance
+from durable_queue import PayloadError, QueueInUseError, TaskStatus, UnknownTaskTypeError, task
+from durable_queue.queue import engine_of
+from durable_queue.testing import FAKE_START, WRITES, advance
 from tests.engine.common import (
     DAY,
     HOUR,
@@ -20,10 +21,12 @@ from tests.engine.common import (
     pending,
     registered,
     run_all,
+    settle,
     tries,
 )
 from tests.engine.handlers import Counting, fail, succeed
 from tests.helpers.support import Anything, Other, Work, assert_untouched
+from tests.helpers.waiting import eventually
 
 
 @pytest.fixture
@@ -302,7 +305,7 @@ async def test_a_run_that_is_too_late_is_left_out(queue, clock, notes):
     [(3 * DAY + HOUR, [73.0, 96.0]), (3 * DAY + 12 * HOUR, [96.0])],
     ids=["in time", "late"],
 )
-async def test_an_expired_run_is_followed_by_the_first_time_that_has_not_expired(
+async def test_a_missed_time_that_has_not_expired_runs_after_an_expired_one(
     queue, clock, notes, times, back_at, runs
 ):
     """S18.3: the computer is off for three days."""
@@ -319,41 +322,78 @@ async def test_an_expired_run_is_followed_by_the_first_time_that_has_not_expired
 
 
 @memory_only
-@pytest.mark.parametrize(("back_at", "made_up"), [(5.5, "01"), (20.5, "09")], ids=["in time", "expired"])
-async def test_only_one_of_several_unexpired_times_is_made_up_for(queue, clock, notes, back_at, made_up):
-    """S18.3."""
+@pytest.mark.parametrize("times", [{"every": HOUR}, {"cron": "0 * * * *"}], ids=["every", "cron"])
+@pytest.mark.parametrize(("back_at", "made_up"), [(5.5, 1), (13, 13), (20.5, 20)])
+async def test_only_one_of_several_unexpired_times_is_made_up_for(
+    queue, clock, notes, times, back_at, made_up
+):
+    """S18.3: the first, or else the latest. Behind a backlog, the runs of the times in between would all expire."""
     queue.register(Work, notes)
-    await queue.schedule("hourly", Work(1), every=HOUR, expires_in=12 * HOUR)
+    await queue.schedule("hourly", Work(1), expires_in=12 * HOUR, **times)
     clock.advance(back_at * HOUR)
 
     await run_all(queue)
 
-    assert notes.keys == [f"hourly@2030-01-01T{made_up}:00:00.000000+00:00"]
-    assert await next_times(queue) == {"hourly": back_at + 0.5}
+    assert notes.keys == [f"hourly@2030-01-01T{made_up:02}:00:00.000000+00:00"]
+    assert await next_times(queue) == {"hourly": int(back_at) + 1}
+
+
+@pytest.fixture
+async def after_three_days(make_queue, flaky, clock, notes):
+    """A queue that has just started, and has found the first run of a daily schedule expired."""
+    await declare_daily(make_queue(work=notes))
+    clock.advance(3 * DAY + HOUR)
+    queue = make_queue(storage=flaky, work=notes)
+    await queue.start()
+    await eventually(lambda: engine_of(queue).writer.is_idle)
+    assert (await queue.counts())["cancelled"] == 1
+    return queue
+
+
+async def declare_daily(queue):
+    await queue.schedule("daily", lambda at: Work(at.day), every=DAY, expires_in=12 * HOUR)
+
+
+async def test_the_run_that_makes_up_waits_a_second_for_its_function(after_three_days, clock, notes):
+    """S18.3, S18.7: without the function, it would have the day of the expired run."""
+    await declare_daily(after_three_days)
+
+    clock.advance(SECOND)
+
+    assert [day for _, day in await eventually(lambda: notes.ran)] == [4]
 
 
 @memory_only
-@pytest.mark.parametrize(
-    ("is_known_at_start", "back_at", "day", "warnings"), [(True, 3, 4, 0), (False, 3, 2, 1), (False, 1, 2, 0)]
-)
-async def test_the_log_warns_if_a_function_comes_too_late_for_a_run(
-    make_queue, clock, notes, caplog, is_known_at_start, back_at, day, warnings
-):
-    """S18.7."""
+async def test_the_run_that_makes_up_survives_a_failed_write(after_three_days, flaky, clock, notes):
+    """S18.3, S10.1."""
+    await declare_daily(after_three_days)
+    flaky.fail(WRITES)
 
-    async def declare(queue):
-        await queue.schedule("daily", lambda at: Work(at.day), every=DAY, expires_in=12 * HOUR)
+    clock.advance(SECOND)
+    await settle()
+    assert notes.ran == []
+    clock.advance(SECOND)
 
-    await declare(make_queue(work=notes))
-    clock.advance(back_at * DAY + HOUR)
-    queue = make_queue(work=notes)
-    if is_known_at_start:
-        await declare(queue)
-    await run_all(queue)
-    await declare(queue)
+    assert [day for _, day in await eventually(lambda: notes.ran)] == [4]
 
-    assert notes.ran == [(24 * back_at + 1, day)]
-    assert sum("has had the arguments of an earlier run" in line for line in caplog.messages) == warnings
+
+@memory_only
+async def test_a_schedule_that_is_changed_at_the_start_makes_up_for_nothing(after_three_days, notes):
+    """S18.2, S18.3."""
+    await after_three_days.schedule("daily", Work(), every=2 * DAY, expires_in=2 * DAY)
+
+    await after_three_days.drain()
+
+    assert notes.ran == []
+
+
+@memory_only
+async def test_expires_in_of_a_scheduled_call_is_sent_to_schedule(queue):
+    """A function around the call would count the time from its own late start."""
+    function = task(lambda: None, type="nothing")
+    queue.register(function)
+    with pytest.raises(ValueError, match="give expires_in= to schedule"):
+        await queue.schedule("daily", function.bind().options(expires_in=HOUR), every=DAY)
 
 
 async def test_a_run_that_is_put_back_is_not_planned_twice(make_queue, clock, handler, notes):

@@ -252,6 +252,8 @@ class Oracle:
         self._stopping: set[tuple[str, str]] = set()
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
+        self._after_expired: dict[str, tuple[datetime, timedelta]] = {}
+        self._makes_up_from = timedelta(0)
         self._passed_over: set[str] = set()
         self._waiting_runs: set[str] = set()
         self._waited_in_earlier_steps: set[str] = set()
@@ -276,6 +278,7 @@ class Oracle:
         times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
         times += [self.now + (start + RATE_SPAN - self.elapsed) for start in self._rated_starts]
         times += [self.now + (end - self.elapsed) for end in self.pauses.values()]
+        times += [self.now + (self._makes_up_from - self.elapsed)] if self._after_expired else []
         return min((time for time in times if time is not None and time > self.now), default=None)
 
     def paused_until(self, item: Item) -> datetime | None:
@@ -1203,10 +1206,11 @@ class Oracle:
         item.attempts -= 1
 
     def change_queue(self) -> None:
-        """S1.9, S14.3, S14.16: forget what only the memory of a queue holds."""
+        """S1.9, S14.3, S14.16, S18.3: forget what only the memory of a queue holds."""
         self._newest.clear()
         self._rated_starts.clear()
         self.pauses.clear()
+        self._after_expired.clear()
 
     def crash(self) -> None:
         """S7.2, S7.10: the process ends, and the next one starts."""
@@ -1253,6 +1257,7 @@ class Oracle:
                 self._end(self.items[task_id], "cancelled", "CancelledError")
             elif self.items[task_id].is_interrupted:
                 self._take_back(self.items[task_id])
+        self._make_up()
         while (
             self._expire(
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
@@ -1260,6 +1265,7 @@ class Oracle:
             or self._judge(self.items)
             or self._cancel_inputs_of_expired(noticed)
             or self._claim(overlooked, after_fault=after_fault)
+            or self._make_up()
         ):
             pass
         if self._expire([item for item in self._overdue() if item.id in noticed]):
@@ -1487,12 +1493,30 @@ class Oracle:
         """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
         if run.every is not None:
             due = run.due + run.every
-            has_expired = run.expires is not None and run.expires <= self.now
-            while (due + run.node.expires_in if has_expired else due) <= self.now:
+            while due <= self.now:
                 due += run.every
             next_id = _next_run_id(run)
             self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
+            if run.expires is not None and run.expires <= self.now:
+                self._after_expired[next_id] = run.due, run.every
             self.items[next_id].held, run.every = run.held, None
+
+    def note_start(self) -> None:
+        """A queue begins to consume."""
+        self._makes_up_from = self.elapsed + timedelta(seconds=1)
+
+    def _make_up(self) -> bool:
+        """S18.3: the successor of an expired run moves back to the latest time that has passed and has not expired."""
+        if self.elapsed < self._makes_up_from:
+            return False
+        successors, self._after_expired = self._after_expired, {}
+        for task_id, (expired, every) in successors.items():
+            run, latest = self.items.get(task_id), expired + (self.now - expired) // every * every
+            is_unchanged = run and run.every == every and run.node.expires_in is not None
+            if is_unchanged and expired < latest < run.due and self.now < latest + run.node.expires_in:
+                self._set_time(run, latest)
+                run.written_at = self.now
+        return bool(successors)
 
     def _add_run(
         self, task_id: str, node: Node, every: timedelta | None, *, due: datetime, created: datetime

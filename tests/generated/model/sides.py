@@ -256,6 +256,7 @@ class Side:
         self.standby, self._announced_elsewhere = None, announced
         self.oracle.change_queue()
         self.oracle.replan()
+        self.oracle.note_start()
         self.oracle.is_paused = self._is_standby_paused
         self.fail_next(fault)
         while self.queue.run_state is RunState.STANDBY:
@@ -266,6 +267,7 @@ class Side:
         """Start; a fault of the storage in the recovery goes to the caller, who tries again (S7.1)."""
         self.fail_next(fault)
         self.oracle.replan()
+        self.oracle.note_start()
         try:
             await self.queue.start()
         except StorageError:

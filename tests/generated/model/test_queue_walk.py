@@ -184,6 +184,29 @@ def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots, t
         walk.teardown()
 
 
+@pytest.mark.parametrize("has_just_started", [True, False])
+def test_a_missed_time_runs_after_an_expired_one(has_just_started):
+    """S18.3."""
+    walk = QueueWalk()
+    wanted = attrs.asdict(Node(name="run", expires_in=2 * HOUR))
+    wait = partial(walk.let_time_pass, delta=HOUR / 4, fault=None)
+    steps = [
+        partial(walk.open, slots=1, retention=None, encrypted=["never"] * 3, hooks=False),
+        *([] if has_just_started else [wait]),
+        partial(walk.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None),
+        partial(walk.set_the_clock, delta=5 * HOUR, sign=1),
+        wait,
+    ]
+    try:
+        for step in steps:
+            step()
+            walk.everything_is_as_it_must_be()
+
+        assert [task.status for task in walk.sides["memory"].records] == ["cancelled", "running", "pending"]
+    finally:
+        walk.teardown()
+
+
 def test_a_schedule_that_is_repeated_with_the_default_priority_writes_nothing():
     """S18.2: so the call does not meet the fault that waits for the next write."""
     walk = QueueWalk()
