@@ -6,11 +6,9 @@ import asyncio
 import logging
 
 from durable_queue._engine.run_status import RunStatus
-from durable_queue.errors import QueueClosedError, QueueStateError
+from durable_queue.errors import QueueStateError
 
 logger = logging.getLogger("durable_queue")
-
-CLOSED = "the queue is closed; make a new DurableQueue over the same storage"
 
 
 class OpenWrites:
@@ -23,18 +21,16 @@ class OpenWrites:
         self._status = status
         self._calls: dict[OpenWrite, None] = {}
         self._none_left: asyncio.Future[None] | None = None
-        self._is_refusing = False
 
     def add(self, call: OpenWrite) -> None:
-        """Count a call as open, or raise QueueClosedError."""
-        if self._is_refusing:
-            raise QueueClosedError(CLOSED)
-        self._calls[call] = None
+        """Count a call as open. A closed queue refuses the call, so that one does not count."""
+        if not self._status.is_closed:
+            self._calls[call] = None
 
     def remove(self, call: OpenWrite, error: BaseException | None) -> None:
         """Note that a call has ended, with its error if it has raised one."""
         if call not in self._calls:
-            # It has been given up.
+            # It was refused, or has been given up.
             return
         del self._calls[call]
         if self._status.is_closing and isinstance(error, QueueStateError):
@@ -50,10 +46,6 @@ class OpenWrites:
         while self._calls and loop.time() < end:
             self._none_left = loop.create_future()
             await asyncio.wait([self._none_left], timeout=end - loop.time())
-
-    def refuse_more(self) -> None:
-        """Have each later call raise QueueClosedError."""
-        self._is_refusing = True
 
     def give_up(self) -> None:
         """Log the calls that are still open."""

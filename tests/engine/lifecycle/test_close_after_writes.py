@@ -6,7 +6,7 @@ import inspect
 import pytest
 
 from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, QueueClosedError
-from durable_queue.queue import _WRITING_METHODS
+from durable_queue.queue import _WRITING_METHODS, engine_of
 from durable_queue.testing import WRITES
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.engine.common import HOUR, memory_only, settle
@@ -74,9 +74,11 @@ async def test_each_kind_of_write_ends_before_the_close(make_queue, storage, is_
 
 
 @memory_only
-async def test_a_coroutine_may_make_several_calls(make_queue, storage):
-    """S7.6."""
-    queue = make_queue(storage=YieldingStorage(storage), work=succeed)
+async def test_a_coroutine_may_make_several_calls(make_queue, flaky, storage, monkeypatch):
+    """S7.6: its first call lasts into the second half of the wait."""
+    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.05)
+    queue = make_queue(storage=flaky, work=succeed)
+    monkeypatch.setattr(engine_of(queue).dispatcher, "withdraw_requests", flaky.gate(WRITES).release)
 
     async def save():
         for name in "abc":
@@ -103,9 +105,9 @@ async def test_a_first_call_that_opens_the_storage_is_waited_for(tmp_path):
 
 
 @pytest.mark.medium
-async def test_a_caller_that_enqueues_without_end_is_refused_and_loses_nothing(monkeypatch, caplog):
+async def test_a_caller_that_enqueues_without_end_does_not_keep_the_queue_open(monkeypatch, caplog):
     """S7.6."""
-    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.3)
+    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.05)
     queue, stored = DurableQueue(storage := YieldingStorage(MemoryQueueStorage())), []
     queue.register(Work)
 
@@ -119,7 +121,7 @@ async def test_a_caller_that_enqueues_without_end_is_refused_and_loses_nothing(m
     with pytest.raises(QueueClosedError):
         await producing
     assert {task.id for task in await storage.get_all()} == set(stored)
-    assert caplog.messages == []
+    assert given_up(caplog) == [GIVEN_UP.format("enqueue")]
 
 
 @memory_only
@@ -149,7 +151,7 @@ async def test_a_request_that_is_withdrawn_is_logged(programs, monkeypatch, capl
     window.register(Work)
     await consumer.start()
     await settle()
-    monkeypatch.setattr(consumer._engine.dispatcher, "notice_requests", lambda: None)
+    monkeypatch.setattr(engine_of(consumer).dispatcher, "notice_requests", lambda: None)
     monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.5)
     saving = asyncio.create_task(window.enqueue(Work(), deduplication_key="note", replace=True))
 

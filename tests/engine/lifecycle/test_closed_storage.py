@@ -292,13 +292,14 @@ async def test_a_thread_that_outlives_its_storage_has_its_task_to_itself(clock, 
         await queue.close()
 
 
-async def test_calls_under_way_while_a_queue_closes(file):
+async def test_calls_under_way_while_a_queue_closes(file, monkeypatch):
     """S7.6: the last callers are told that the queue is closed, and not that the storage has failed."""
     async with SqliteQueueStorage(file) as storage:
         queue = DurableQueue(storage)
         queue.register(Work)
         task_id = await queue.enqueue(Work())
-        # More than two steps take, of which one is under way.
+        # The close does not wait for them. They are more than two steps take, of which one is under way.
+        monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0)
         calls = [asyncio.create_task(queue.enqueue(Work(n))) for n in range(513)]
         await asyncio.sleep(0)
         await queue.close()

@@ -4,12 +4,10 @@ import asyncio
 
 import pytest
 
-from durable_queue import QueueStateError, RunState, StorageError, TaskStatus
+from durable_queue import DurableQueue, QueueStateError, RunState, StorageError, TaskStatus
 from tests.engine.common import SECOND, memory_only, settle
 from tests.engine.handlers import succeed
 from tests.helpers.support import Work
-
-pytestmark = memory_only
 
 CALLS = {
     "drain": lambda queue, task_id, **options: queue.drain(**options),
@@ -42,6 +40,7 @@ async def call_during_start(queue, flaky):
     flaky.clear()
 
 
+@memory_only
 @pytest.mark.parametrize("name", ["drain", "wait"])
 async def test_a_wait_sees_the_task_completed(queue, call_during_start, name):
     """S7.19."""
@@ -54,6 +53,7 @@ async def test_a_wait_sees_the_task_completed(queue, call_during_start, name):
     await starting
 
 
+@memory_only
 @pytest.mark.parametrize(("name", "state"), [("pause", RunState.PAUSED), ("resume", RunState.RUNNING)])
 async def test_pause_and_resume_come_after_the_start(queue, call_during_start, name, state):
     """S7.19."""
@@ -65,6 +65,7 @@ async def test_pause_and_resume_come_after_the_start(queue, call_during_start, n
     assert queue.run_state is state
 
 
+@memory_only
 @pytest.mark.parametrize("name", CALLS)
 async def test_after_a_failed_start_the_call_is_refused(flaky, call_during_start, name):
     """S7.19."""
@@ -78,6 +79,7 @@ async def test_after_a_failed_start_the_call_is_refused(flaky, call_during_start
         await calling
 
 
+@memory_only
 @pytest.mark.parametrize("name", ["drain", "wait"])
 async def test_a_timeout_covers_the_wait_for_the_start(clock, call_during_start, name):
     """S7.19."""
@@ -89,3 +91,19 @@ async def test_a_timeout_covers_the_wait_for_the_start(clock, call_during_start,
         await calling
     stalled.release()
     await starting
+
+
+async def test_a_drain_waits_while_the_start_opens_a_file(tmp_path):
+    """S7.19."""
+    queue = DurableQueue(tmp_path / "queue.db")
+    queue.register(Work, succeed)
+
+    async def produce():
+        task_id = await queue.enqueue(Work())
+        await queue.drain()
+        return await queue.get_task(task_id)
+
+    _, task = await asyncio.gather(queue.start(), produce())
+    await queue.close()
+
+    assert task.status is TaskStatus.COMPLETED
