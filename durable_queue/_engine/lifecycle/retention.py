@@ -18,6 +18,10 @@ MIN_PURGE_INTERVAL = timedelta(seconds=1)
 MAX_PURGE_INTERVAL = timedelta(hours=1)
 
 
+def _interval(keep: timedelta) -> timedelta:
+    return max(MIN_PURGE_INTERVAL, min(keep / 10, MAX_PURGE_INTERVAL))
+
+
 class Retention:
     """Purges old completed tasks periodically, at a tenth of the retention time. Without one it does nothing.
 
@@ -79,13 +83,12 @@ class Retention:
             self._is_due = True
             if self._purging is None or self._purging.done():
                 self._purging = asyncio.Task(self._purge_while_due(self._keep))
-        self._arm(self._keep)
+        self._arm(_interval(self._keep))
 
-    def _arm(self, keep: timedelta) -> None:
+    def _arm(self, delay: timedelta) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        interval = min(keep / 10, self._faults.delay if self._faults.consecutive else MAX_PURGE_INTERVAL)
-        self._timer = self._clock.call_later(max(MIN_PURGE_INTERVAL, interval), self._on_timer)
+        self._timer = self._clock.call_later(delay, self._on_timer)
 
     def _read_epoch(self) -> datetime:
         """Return the wall time at monotonic zero, which changes when the wall clock jumps."""
@@ -99,11 +102,9 @@ class Retention:
             except Exception as error:  # noqa: BLE001 - the next purge tries again
                 self._sweep.reset()
                 self._faults.report("purge", error)
-                self._arm(keep)
+                self._arm(min(self._faults.delay, _interval(keep)))
             else:
-                if self._faults.is_failing:
-                    self._faults.clear(wrote=True, quiet=False)
-                    self._arm(keep)
+                self._faults.clear(wrote=True, quiet=False)
 
     async def _purge(self, keep: timedelta) -> None:
         not_after = instant_before(self._clock.now(), keep, "retention")
