@@ -61,6 +61,7 @@ def _imports() -> Iterator[None]:
     import durable_queue._engine.loop.lanes
     import durable_queue._engine.merging.attempt
     import durable_queue._engine.merging.search
+    import durable_queue._util.option_homes
     import durable_queue.limits
     import durable_queue.preview
 

@@ -41,6 +41,7 @@ from durable_queue._engine.handlers.middleware import Middleware, checked_middle
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.methods.completions import Completions
 from durable_queue._engine.methods.enqueue import (
+    ARGUMENTS_GO_TO_BIND,
     FIRST,
     chained_nodes,
     enqueue,
@@ -145,11 +146,6 @@ _WRITING_METHODS = {
 }
 """The methods whose calls `close` waits for."""
 
-_ONE_CALL_ONLY = (
-    "enqueue takes one call, and its options by name. Give the arguments of a task function to bind, as in "
-    "enqueue(function.bind(...)), and a list of calls to enqueue_all"
-)
-
 
 def _guard_public_coroutines(kind: _Class) -> _Class:
     """Have each public coroutine method open the queue's own storage, and raise its errors without our frames.
@@ -163,8 +159,9 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
         @wraps(method)
         async def guard(self: DurableQueue, *args: Any, **options: Any) -> Any:
             try:
+                # Python would refuse this before the method runs, with an error that shows no way out.
                 if name == "enqueue" and len(args) > 1:
-                    raise TypeError(_ONE_CALL_ONLY)
+                    raise TypeError(ARGUMENTS_GO_TO_BIND)
                 with OpenWrite(self._engine.open_writes, name) if writes else nullcontext():
                     if self._own_storage is not None and opens:
                         await self._open_own_storage()
@@ -430,8 +427,8 @@ class DurableQueue(QueueBase):
             retry_if: a function that gets the exception and returns whether to retry. By default every exception may be
                 retried. The function gets an exception group as a whole. If it declines a group of one error, it is
                 asked about that error too. The same holds for `retry_delay`.
-            retry_delay: a fixed wait before each retry, or a function that gets the exception and returns how long to
-                wait. If the function returns None, the usual wait applies.
+            retry_delay: a fixed wait after an exception, or a function that gets the exception and returns how long
+                to wait. If the function returns None, the usual wait applies.
             timeout: how long one attempt may take. A function in a thread has to check for the timeout, with
                 `TaskContext.raise_if_cancelled`.
             rerun_interrupted: with True, a task that a crash interrupts runs again, and no attempt is used up. With

@@ -126,7 +126,7 @@ def known_options(options: Mapping[str, Any], allowed: type, *, is_in_graph: boo
             "only a queue's enqueue takes replace and max_delay, because they change a stored task; "
             "pass them to queue.enqueue(...), or leave them out here"
         )
-    check_option_names(options, allowed, "if it is for the task function, give it to function.bind(...)")
+    check_option_names(options, allowed)
     # A priority or a delay may come from a cell of a table.
     options = {name: plain_scalar(value) for name, value in options.items()}
     if options.get("metadata") is not None:

@@ -78,10 +78,10 @@ def check_kind(value: object, kind: type | tuple[type, ...], what: str, expected
         raise TypeError(f"{what} must be {expected}, not {type(value).__name__}")
 
 
-def check_option_names(options: Mapping[str, Any], allowed: type, advice: str = "") -> None:
-    """Raise TypeError for an option that is not a key of a TypedDict. A name that no call takes gets the advice."""
+def check_option_names(options: Mapping[str, Any], allowed: type) -> None:
+    """Raise TypeError for an option that is not a key of a TypedDict."""
     if unknown := options.keys() - allowed.__annotations__.keys():
-        raise _unknown_option("unexpected option", unknown, allowed.__annotations__, advice)
+        raise _unknown_option("unexpected option", unknown, allowed.__annotations__)
 
 
 def check_keywords(given: Iterable[str], known: Collection[str], call: str) -> None:
@@ -90,12 +90,10 @@ def check_keywords(given: Iterable[str], known: Collection[str], call: str) -> N
         raise _unknown_option(f"{call}() got an unexpected keyword argument", unknown, known)
 
 
-def _unknown_option(
-    beginning: str, unknown: Iterable[str], known: Collection[str], advice: str = ""
-) -> TypeError:
+def _unknown_option(beginning: str, unknown: Iterable[str], known: Collection[str]) -> TypeError:
     from durable_queue._util.option_homes import about_unknown  # noqa: PLC0415 - only a mistake needs it
 
-    return TypeError(f"{beginning} {about_unknown(min(unknown), known, advice)}")
+    return TypeError(f"{beginning} {about_unknown(min(unknown), known)}")
 
 
 def check_choice(task_id: str | None, other: object, name: str) -> None:

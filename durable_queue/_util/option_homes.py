@@ -29,7 +29,7 @@ HOMES = {
 """The options, by the words that say what they belong to."""
 
 
-def about_unknown(name: str, known: Collection[str], advice: str) -> str:
+def about_unknown(name: str, known: Collection[str]) -> str:
     """Return the end of an error about an option that a call does not take. It begins with the option's name."""
     listed = ", ".join(sorted(known))
     if name == "max_concurrent" and "max_concurrent_tasks" in known:
@@ -39,6 +39,4 @@ def about_unknown(name: str, known: Collection[str], advice: str) -> str:
     for home, names in HOMES.items():
         if name in names.split():
             return f"{name!r}; it belongs to {home.format(name)}. Known here are {listed}"
-    if advice:
-        return f"{name!r}; {advice}. Known here are {listed}"
     return f"{name!r}; known are {listed}"

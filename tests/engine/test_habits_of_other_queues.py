@@ -16,8 +16,8 @@ def resize(width: int) -> None:
     ("mistake", "kind", "advice"),
     [
         (lambda queue: queue.enqueue(resize, 3), TypeError, "enqueue(function.bind(...))"),
-        (lambda queue: queue.enqueue(resize, width=3), TypeError, "give it to function.bind(...)"),
-        (lambda queue: queue.enqueue(resize, args=(3,)), TypeError, "give it to function.bind(...)"),
+        (lambda queue: queue.enqueue(resize, width=3), TypeError, "enqueue(function.bind(...))"),
+        (lambda queue: queue.enqueue(resize, args=(3,)), TypeError, "enqueue(function.bind(...))"),
         (lambda queue: queue.enqueue(resize.bind(1), resize.bind(2)), TypeError, "enqueue_all"),
         (lambda queue: queue.enqueue([resize.bind(1)]), UnknownTaskTypeError, "enqueue_all"),
         (lambda queue: queue.enqueue(map(resize.bind, [1]), delay=1), UnknownTaskTypeError, "enqueue_all"),

@@ -1,4 +1,4 @@
-"""`context.step`: call a function once for a task, and remember its result (S20.1). Loaded at its first use."""
+"""`context.step`: call a function once for a task, and remember its result (S20.1)."""
 
 from __future__ import annotations
 

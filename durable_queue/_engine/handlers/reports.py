@@ -25,8 +25,9 @@ def check_fraction(value: float) -> float:
     # The numbers of NumPy, `decimal` and `fractions` have no common class.
     if isinstance(value, bool) or not hasattr(value, "__float__"):
         raise TypeError(f"fraction must be a number from 0 to 1, not {type(value).__name__}")
-    if not (isinstance(value, int) or math.isfinite(value)):
-        raise ValueError(f"fraction must be a number from 0 to 1, not {value}")
+    # Not `math.isfinite`, which fails for a number that is too large for a float.
+    if value != value or abs(value) == math.inf:  # noqa: PLR0124 - only NaN differs from itself
+        raise ValueError(f"fraction must be a finite number, not {value}")
     return float(min(max(value, 0), 1))
 
 

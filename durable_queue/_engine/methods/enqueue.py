@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
@@ -30,9 +31,16 @@ from durable_queue.errors import (
 FIRST = f"{AUTOMATIC}1"
 """The name of the only task of `enqueue`."""
 
+ARGUMENTS_GO_TO_BIND = (
+    "enqueue takes one call, and its own options by name. Give the arguments of a task function to bind, as in "
+    "enqueue(function.bind(...)). Give several calls to enqueue_all"
+)
+
 
 def one_node(task: object, options: Mapping[str, Any], allowed: type = EnqueueOptions) -> list[Node]:
     """Return the nodes of `enqueue`; `allowed` is the TypedDict of its options."""
+    if options and inspect.isroutine(task) and options.keys() - allowed.__annotations__.keys():
+        raise TypeError(ARGUMENTS_GO_TO_BIND)
     return [Node.of(FIRST, task, known_options(options, allowed) if options else {})]
 
 

@@ -30,9 +30,7 @@ def why_unknown(task: Any, registered: Collection[object], type_names: Collectio
     if path := django_path_of(task):
         return about_django_task(path)
     if type(task) in (list, tuple, set) or isinstance(task, Iterator):
-        return (
-            f"a {type(task).__name__} is not a task; give each call on its own, or all of them to enqueue_all"
-        )
+        return f"one call is needed here, not {type(task).__name__}; enqueue_all takes a flat list of calls"
     kind, name = type(task).__qualname__, getattr(type(task), "task_type", None)
     if name is None and type(task).__module__ == "builtins":
         return (

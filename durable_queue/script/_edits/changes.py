@@ -134,6 +134,6 @@ class Edits:
 
 def _clause(function: str, changed: Sequence[str]) -> str:
     """Return the clause that the code of a function or other things have changed; empty if nothing has."""
-    # Not "has been edited", because a patch release of Python may change the bytecode too.
+    # The clause names no cause, because a patch release of Python can change the code as well as an edit can.
     own = {names.OWN_CODE: f"the code of {function}", names.VERSION: f"the version of {function}"}
     return have_changed([own.get(name, name) for name in changed]) if changed else ""

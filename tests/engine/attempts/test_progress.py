@@ -187,7 +187,7 @@ async def test_what_is_no_progress_is_refused(queue, context, fraction, message,
         (Fraction(1, 4), 0.25, 0),
         (Decimal("0.5"), 0.5, 0),
         (40, 1, 1),
-        pytest.param(10**400, 1, 1, id="too large for a float"),
+        pytest.param(Fraction(10**400), 1, 1, id="too large for a float"),
     ],
 )
 async def test_a_finite_number_is_clamped(queue, caplog, is_outside, fraction, shown, warnings):

@@ -238,7 +238,7 @@ async def test_what_fails_in_a_process_is_named(queue):
         ("step", "QueueStateError", "context.step"),
         ("postpone", "QueueStateError", "context.postpone"),
         ("hand_off", "QueueStateError", "context.hand_off"),
-        ("progress", "ValueError", "from 0 to 1"),
+        ("progress", "ValueError", "a finite number"),
         ("_exit", "ChildProcessError", "status 3"),
     ):
         failure = (await ended(queue, "fail", case)).last_failure
