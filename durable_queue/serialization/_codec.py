@@ -239,7 +239,11 @@ class ClassCodec(Generic[_T]):
             if type(data) is not dict:
                 raise mismatch("an object", data)
             if self._needs_no_hooks(data):
-                return self._from_scalars(data)
+                try:
+                    return self._from_scalars(data)
+                except UnicodeDecodeError:
+                    # Windows cannot read every file name that POSIX has stored. The hooks' error names the field.
+                    pass
             task: _T = read_with_facts(self._structure, data, self.task_class, facts)
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
