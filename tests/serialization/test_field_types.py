@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Mapping
 from datetime import UTC, date, datetime, time, timedelta
@@ -24,10 +23,12 @@ from tests.helpers.payload_samples import (
     Rights,
     UserId,
     codec_of,
+    refusal,
     refused,
     round_trip,
     undecodable,
 )
+from tests.helpers.platforms import IS_WINDOWS, needs_windows, not_on_windows
 
 
 class Noted(TypedDict):
@@ -252,15 +253,17 @@ def test_a_generic_named_tuple_comes_back():
     assert round_trip(task_with(Reading[timedelta])(value)).field == value
 
 
-NAME = os.fsdecode(b"caf\xe9.txt")  # from a disk that was written with Latin-1
+# On POSIX this name is from a disk that was written with Latin-1. A name on Windows can have any lone surrogate.
+NAME = "caf\udce9.txt"
+QUOTED = "caf%ED%B3%A9.txt" if IS_WINDOWS else "caf%E9.txt"
 
 
 @pytest.mark.parametrize(
     ("path", "text"),
     [
-        (Path("/old", NAME), "file:///old/caf%E9.txt"),
-        (Path(NAME), "file://caf%E9.txt"),
-        (Path("file:/100%25"), "file:/100%25"),
+        (Path("/old", NAME), f"file://%5Cold%5C{QUOTED}" if IS_WINDOWS else f"file:///old/{QUOTED}"),
+        (Path(NAME), f"file://{QUOTED}"),
+        (Path("file:/100%25"), r"file:\\100%25" if IS_WINDOWS else "file:/100%25"),
         (Path("100%"), "100%"),
     ],
 )
@@ -273,7 +276,19 @@ def test_a_path_holds_every_name_that_the_system_has(path, text):
     assert codec.decode(stored) == codec.task_class(path, {path: 1})
 
 
-@pytest.mark.parametrize(("kind", "value"), [(str, NAME), (Path, Path("\ud800"))])
+@needs_windows
+def test_a_name_from_posix_that_windows_cannot_have_is_refused():
+    """S2.2: the two systems can share a queue in PostgreSQL."""
+    assert refusal(codec_of(task_with(Path)).decode, '{"field":"file://caf%E9.txt"}').path == "$.field"
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        (str, NAME),
+        pytest.param(Path, Path("\ud800"), marks=not_on_windows("a file on Windows can have this name")),
+    ],
+)
 def test_other_text_with_a_lone_surrogate_is_refused(kind, value):
     """S2.2: such text is no Unicode, and no file has the name."""
     assert refused(task_with(kind)(value)) == "$.field: a string with a lone surrogate cannot be stored"

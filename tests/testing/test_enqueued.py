@@ -1,5 +1,6 @@
 """`enqueued` compares stored tasks with calls (S33.8)."""
 
+import re
 from dataclasses import dataclass
 from pathlib import Path
 from unittest.mock import ANY
@@ -101,9 +102,9 @@ def test_a_failed_assertion_shows_both_values(queue):
     with pytest.raises(AssertionError) as caught:
         assert enqueued(queue) == [mail.bind(Letter("ada"), "Bye")]
 
-    assert "mail(letter=Letter(to='ada'), subject='Welcome', files=()) [expected subject='Bye']" in str(
-        caught.value
-    )
+    # pytest colours the values if it writes to a terminal.
+    plain = re.sub(r"\x1b\[[\d;]*m", "", str(caught.value))
+    assert "mail(letter=Letter(to='ada'), subject='Welcome', files=()) [expected subject='Bye']" in plain
 
 
 async def test_it_is_awaited_for_a_durable_queue_and_takes_filters_and_task_classes(tmp_path):
