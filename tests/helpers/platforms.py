@@ -10,6 +10,14 @@ import pytest
 IS_WINDOWS = sys.platform == "win32"
 IS_WINE = IS_WINDOWS and hasattr(ctypes.windll.ntdll, "wine_get_version")
 
+HAS_LAUNCHER = IS_WINDOWS and sys.prefix != sys.base_prefix
+"""In a virtual environment on Windows, `sys.executable` is a launcher that starts the interpreter as its child."""
+
+INTERPRETER = sys._base_executable if HAS_LAUNCHER else sys.executable
+"""Python without that launcher. It finds the virtual environment only if it gets `FOR_INTERPRETER` as variables."""
+
+FOR_INTERPRETER = {"__PYVENV_LAUNCHER__": sys.executable} if HAS_LAUNCHER else {}
+
 
 def signal_main_thread(number):
     """Deliver a signal as if it came from outside. Windows always receives that in another thread."""

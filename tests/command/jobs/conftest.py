@@ -119,7 +119,7 @@ class Bench:
         """Write a jobs file."""
         (self.folder / name).write_bytes("".join(jobs).encode())
 
-    def start(self, *options, file="jobs.toml", warnings="error", creationflags=0):
+    def start(self, *options, file="jobs.toml", warnings="error", creationflags=0, python=sys.executable):
         """Start a run in a process of its own."""
         program, signals = ["-m", "durable_queue"], None
         if IS_WINDOWS:
@@ -127,7 +127,7 @@ class Bench:
             signals.touch()
             program = ["-c", RAISES_SIGNALS, signals]
         process = subprocess.Popen(
-            [sys.executable, "-W", warnings, *program, "run", file, *options],
+            [python, "-W", warnings, *program, "run", file, *options],
             cwd=self.folder,
             env=self.environment,
             stdin=subprocess.PIPE,

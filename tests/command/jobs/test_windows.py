@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.command.jobs.conftest import LONGEST, SHELL, WAIT, job, script, step
-from tests.helpers.platforms import needs_windows
+from tests.helpers.platforms import FOR_INTERPRETER, HAS_LAUNCHER, INTERPRETER, needs_windows
 
 pytestmark = needs_windows
 
@@ -97,10 +97,20 @@ def test_the_status_of_a_crash_is_hexadecimal(bench, status, told):
 def test_what_a_completed_job_has_started_outlives_the_command(bench):
     go, done = bench.channel("go"), bench.channel("done")
     bench.write(job(run=script("""spawn("wait(); note('done', 'alive')")""")))
+    bench.environment |= FOR_INTERPRETER
 
-    assert bench.start().end().status == 0
+    assert bench.start(python=INTERPRETER).end().status == 0
     go.give()
     assert done.take() == "alive"
+
+
+@pytest.mark.skipif(not HAS_LAUNCHER, reason="needs a virtual environment")
+def test_in_a_virtual_environment_it_ends_with_the_command(bench):
+    """The environment's launcher has a job object of its own, and kills the members when it exits."""
+    bench.write(job(run=script("""spawn("note('left'); wait()"); wait('left')""")))
+
+    assert bench.start().end().status == 0
+    assert bench.ends(*bench.read("left"))
 
 
 KILLED_AT_A_START = """
