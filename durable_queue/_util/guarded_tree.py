@@ -21,7 +21,9 @@ if sys.platform == "win32":
         """Is killed at once, because Windows has no SIGTERM. It cannot outlast this process, so it needs no lock."""
 
         def __init__(self, start: Start, _grace: float, _lock_name: str) -> None:
-            super().__init__(start)
+            # The launchers of venv and uv put Python into an inner job, which each of its children leaves unasked.
+            # Such a child also leaves every enclosing job that allows it, and would outlive the task.
+            super().__init__(start, may_leave=False)
 
         def begin_end(self) -> None:
             """Have the tree ended, without waiting."""

@@ -39,8 +39,8 @@ if sys.platform == "win32":
     class ProcessTree:
         """Starts a child in a job object, on a hidden console: Ctrl+Break reaches all processes of a console."""
 
-        def __init__(self, start: Start) -> None:
-            self._job = JobObject(may_leave=True)
+        def __init__(self, start: Start, *, may_leave: bool = True) -> None:
+            self._job = JobObject(may_leave=may_leave)
             try:
                 # Suspended, so that it starts no process before it is a member.
                 self.root = start(creationflags=subprocess.CREATE_NO_WINDOW | _CREATE_SUSPENDED)

@@ -14,9 +14,17 @@ import pytest
 from durable_queue import DurableQueueError, MemoryQueueStorage, QueueStateError
 from durable_queue.blocking._launcher import Launch
 from durable_queue.blocking._worker_state import WorkerState
+from durable_queue.testing import make_context
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.docs.quiet import python_path
-from tests.helpers.platforms import IS_WINDOWS, needs_pty, needs_symlinks
+from tests.helpers.platforms import (
+    FOR_INTERPRETER,
+    INTERPRETER,
+    IS_WINDOWS,
+    needs_pty,
+    needs_symlinks,
+    needs_windows,
+)
 from tests.helpers.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.slow
@@ -113,6 +121,20 @@ def test_the_worker_outlives_its_terminal(queue):
     )
     finish(queue)
     assert workers() == 1
+
+
+@needs_windows
+@pytest.mark.parametrize("python", [sys.executable, INTERPRETER], ids=["launcher", "interpreter"])
+def test_the_worker_of_a_tool_under_popen_starts_and_ends_with_the_block(queue, python):
+    """S34.4: without a launcher's job in between, Windows refuses the first try to start the worker."""
+    variables = os.environ | FOR_INTERPRETER
+
+    with make_context() as context, context.popen([python, "tool.py", "add", "0"], env=variables) as adding:
+        assert adding.wait() == 0
+        until(LOG.read_bytes, lambda log: b"begun" in log)
+
+    until(lambda: queue.consumer() is None)
+    assert b"ended" not in LOG.read_bytes()
 
 
 def test_twenty_parallel_calls_start_one_process(queue, make_queue):

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import os
 import sys
+import venv
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -22,7 +23,7 @@ from durable_queue import (
 )
 from durable_queue.testing import crash, make_context, simulate
 from tests.engine.common import assert_task
-from tests.helpers.platforms import needs_posix, needs_signals
+from tests.helpers.platforms import needs_posix, needs_signals, needs_windows
 from tests.helpers.tool_folder import ToolFolder, watch_locks
 from tests.helpers.waiting import until
 from tests.runners.every_place.programs import command, convert, forget, popen
@@ -182,6 +183,21 @@ def test_a_block_that_raises_ends_the_program_and_the_function_may_go_on(queue, 
         return len(tool.running())
 
     assert_task(queue.wait(start(queue, work)), "completed", result=0)
+
+
+@needs_windows
+def test_the_child_of_a_tool_in_a_virtual_environment_ends_with_the_block(context, tool, tmp_path_factory):
+    """S34.1: Windows takes that child out of each job that allows it. Wine does not, so it cannot fail this test."""
+    environment = tmp_path_factory.mktemp("environment")
+    venv.create(environment)
+    launcher = environment / "Scripts" / "python.exe"
+    _, *arguments = command(tool.path, "parent")
+
+    with suppress(TimeoutExpired), context.popen([launcher, *arguments], stdout=PIPE) as child:
+        child.stdout.readline()
+        child.wait(0.01)
+
+    assert (tool.journal(), tool.running()) == (["began", "began"], [])
 
 
 async def test_a_coroutine_that_is_cancelled_at_the_end_of_the_block_ends_the_program(tool):
