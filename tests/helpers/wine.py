@@ -1,4 +1,4 @@
-"""Makes up for what Wine 8 lacks. `.ci/windows` has every Python process import this at its start."""
+"""Makes up for what Wine 8 lacks. `.ci/windows` has every process of its virtual environment import this first."""
 
 import _winapi
 import builtins

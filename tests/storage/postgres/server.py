@@ -2,6 +2,7 @@
 
 Its database sorts like German and lives in a time zone with an odd offset, so that nothing can rely on the defaults.
 ``POSTGRES_BIN`` names the folder of the programs; otherwise Debian's newest are taken, or those on the PATH.
+As a program, this module prints the address of a new server, and keeps that server until its input ends.
 """
 
 import hashlib
@@ -12,6 +13,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from base64 import b64encode
@@ -199,3 +201,9 @@ class Server:
             with suppress(psutil.NoSuchProcess):
                 while child.status() != psutil.STATUS_ZOMBIE:
                     time.sleep(0.005)
+
+
+if __name__ == "__main__":
+    with Server() as server:
+        print(server.dsn, flush=True)
+        sys.stdin.read()
