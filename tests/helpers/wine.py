@@ -13,12 +13,13 @@ _open = io.open
 class LockFile(io.FileIO):
     """Windows refuses to read bytes that are locked through another handle; Wine only refuses to lock them."""
 
-    def read(self, size):
+    def read(self, size=-1):
         import ctypes  # noqa: PLC0415 - slow to load, and few processes need it
 
         kernel, handle = ctypes.windll.kernel32, ctypes.c_void_p(msvcrt.get_osfhandle(self.fileno()))
         overlapped = (ctypes.c_uint64 * 4)(0, 0, self.tell(), 0)
         shared_without_waiting = 1
+        # -1 becomes the largest length, so a read of the whole file meets every lock.
         if not kernel.LockFileEx(handle, shared_without_waiting, 0, size, 0, overlapped):
             raise PermissionError(errno.EACCES, "Permission denied")
         kernel.UnlockFileEx(handle, 0, size, 0, overlapped)
