@@ -5,6 +5,7 @@ import builtins
 import errno
 import io
 import msvcrt
+import os
 import sys
 
 _open = io.open
@@ -32,7 +33,23 @@ def open_file(file, mode="r", buffering=-1, *more, **options):
     return _open(file, mode, buffering, *more, **options)
 
 
+def refuse_symlink(*_, **__):
+    """Windows refuses an ordinary user a symbolic link. Wine reports success, and makes none."""
+    raise OSError(None, "A required privilege is not held by the client", None, 1314)
+
+
+def parent_id():
+    """Wine crashes in `os.getppid`. The id is the last field of a PROCESS_BASIC_INFORMATION."""
+    import ctypes  # noqa: PLC0415 - as above
+
+    fields = (ctypes.c_size_t * 6)()
+    ctypes.windll.ntdll.NtQueryInformationProcess(ctypes.c_void_p(-1), 0, fields, ctypes.sizeof(fields), None)
+    return fields[5]
+
+
 io.open = builtins.open = open_file
+os.symlink = refuse_symlink
+os.getppid = parent_id
 
 # Either would crash the process, and the standard library can do without them.
 sys.modules["_wmi"] = None

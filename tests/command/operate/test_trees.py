@@ -9,6 +9,7 @@ import pytest
 from durable_queue import StoredTask, task
 from tests.command.operate import support
 from tests.command.operate.support import DEADLINE, FUTURE, states, store
+from tests.helpers.platforms import IS_WINDOWS
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.medium
@@ -122,7 +123,8 @@ def test_a_held_tree_is_told_in_a_few_lines_and_released_by_its_root(cli, site, 
     assert set(states().values()) == {"held", "completed"}
     assert {cli(f"why q.db {name}").advice for name in (root, "'page 1'", "")} == {f"release q.db {root}"}
     cli("hold q.db 'page 7'")
-    assert set(cli(f"why q.db {root}").advice.replace("page 7", "7").split()[2:]) == {root, "'7'"}
+    quoted = '"7"' if IS_WINDOWS else "'7'"
+    assert set(cli(f"why q.db {root}").advice.replace("page 7", "7").split()[2:]) == {root, quoted}
     done = cli("release q.db --all")
     assert (done.status, f"released {51 if as_inputs else 52} tasks" in done.out) == (0, True)
     assert "held" not in states().values()

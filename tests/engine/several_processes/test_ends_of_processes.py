@@ -14,7 +14,7 @@ from durable_queue.testing import FAKE_START, advance, run_until_idle
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 from tests.engine.several_processes.bench import Ended
 from tests.engine.several_processes.schedule_child import HOUR
-from tests.helpers.platforms import needs_linux, needs_posix
+from tests.helpers.platforms import IS_WINDOWS, needs_linux, needs_posix
 from tests.helpers.support import Work
 from tests.storage.sqlite.support import execute
 
@@ -198,23 +198,26 @@ def test_closing_twice_leaves_neither_thread_nor_descriptor(bench):
 
 async def test_one_consumer_per_file_among_processes(bench, open_queue, tmp_path):
     """S7.9: a second process is refused by whatever spelling of the path and touches nothing, until the first dies."""
-    link = tmp_path / "elsewhere" / "link.db"
-    link.parent.mkdir()
-    link.symlink_to(bench.file)
+    (tmp_path / "elsewhere").mkdir()
+    if IS_WINDOWS:
+        alias = tmp_path / "QUEUE.DB"
+    else:
+        alias = tmp_path / "elsewhere" / "link.db"
+        alias.symlink_to(bench.file)
     first = bench.start("consume")
     assert first.line() == "consuming"
     queue = await open_queue(None, clock=None)
     task_id = await queue.enqueue(Work(7))
     assert first.line() == "started"
     before = await queue.get_task(task_id)
-    for spelling in (bench.file, "queue.db", "./elsewhere/../queue.db", link):
+    for spelling in (bench.file, "queue.db", "./elsewhere/../queue.db", alias):
         second = bench.start("consume", file=spelling)
         assert second.line() == "in use"
         assert second.end() == Ended(0, REFUSED)
     assert await queue.get_task(task_id) == before
     first.process.kill()
     first.end()
-    third = bench.start("consume", file=link)
+    third = bench.start("consume", file=alias)
 
     assert third.line() == "consuming"
 

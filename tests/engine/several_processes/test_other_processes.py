@@ -24,6 +24,7 @@ from durable_queue import (
     UnknownTaskTypeError,
 )
 from durable_queue.testing import collect_events, run_until_idle
+from tests.helpers.platforms import needs_symlinks
 from tests.helpers.support import Other, Work
 from tests.storage.sqlite.support import run_python, start_python
 
@@ -219,12 +220,15 @@ async def test_register_without_a_handler_is_for_enqueueing_only(open_queue):
     assert (task.status, task.last_failure.error_type) == (TaskStatus.FAILED, "UnknownTaskTypeError")
 
 
-@pytest.mark.parametrize("spelling", ["symlink", "relative", "dots", "string"])
+@pytest.mark.parametrize(
+    "spelling", [pytest.param("symlink", marks=needs_symlinks), "relative", "dots", "string"]
+)
 async def test_one_consumer_by_whatever_path(file, open_queue, consumer, monkeypatch, spelling):
     """S7.9: a second start over another spelling of the path raises QueueInUseError and touches nothing."""
     monkeypatch.chdir(file.parent)
     link = file.parent / "link.db"
-    link.symlink_to(file)
+    if spelling == "symlink":
+        link.symlink_to(file)
     path = {
         "symlink": link,
         "relative": Path(file.name),
