@@ -4,7 +4,7 @@ import psutil
 import pytest
 
 from tests.engine.common import assert_task
-from tests.helpers.platforms import IS_WINDOWS, needs_signals
+from tests.helpers.platforms import FOR_INTERPRETER, INTERPRETER, IS_WINDOWS, IS_WINE, needs_signals
 from tests.helpers.tool_folder import ToolFolder
 from tests.helpers.waiting import until
 from tests.runners.every_place import cases, programs
@@ -12,6 +12,15 @@ from tests.runners.every_place.conftest import only_in
 
 pytestmark = pytest.mark.medium
 on_this_machine = only_in("coroutine", "thread", "process")
+
+
+@pytest.fixture(autouse=True)
+def pool_without_launcher(monkeypatch):
+    """Wine 8 can crash as a whole when it kills a job in which a launcher and `popen` have each made a job."""
+    if IS_WINE:
+        monkeypatch.setattr("multiprocessing.spawn.get_executable", lambda: INTERPRETER)
+        for name, value in FOR_INTERPRETER.items():
+            monkeypatch.setenv(name, value)
 
 
 @pytest.fixture
