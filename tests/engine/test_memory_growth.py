@@ -22,7 +22,9 @@ def peak():
 
     def measure():
         size = tracemalloc.get_traced_memory()[1]
-        tracemalloc.clear_traces()
+        # `clear_traces` would do the same, but it hangs in Python 3.12 for Windows.
+        tracemalloc.stop()
+        tracemalloc.start()
         return size
 
     tracemalloc.start()
