@@ -1259,7 +1259,9 @@ class Oracle:
                 self._take_back(self.items[task_id])
         self._make_up()
         while (
-            self._expire(
+            # A storage that is not atomic claims nothing in the write of an expiry. Any other does so first.
+            (not self._keeps_children and self._make_up())
+            or self._expire(
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
             )
             or self._judge(self.items)
