@@ -1259,8 +1259,8 @@ class Oracle:
                 self._take_back(self.items[task_id])
         self._make_up()
         while (
-            # A storage that is not atomic claims nothing in the write of an expiry. Any other does so first.
-            (not self._keeps_children and self._make_up())
+            # S18.3: the write of an expiry may have a claim too. On an atomic storage it always has the best ones.
+            (not self._keeps_children and self._next_start() in self._after_expired and self._make_up())
             or self._expire(
                 [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
             )
@@ -1421,7 +1421,7 @@ class Oracle:
         ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
-        next_start = next((one for one in self._starts if one not in self.running), None)
+        next_start = self._next_start()
         first = min(ready, key=lambda item: (item.id in self._passed_over - {next_start}, _rank(item)))
         if after_fault and (rival := self._new_rival_of(first, ready)) and rival.id == next_start:
             # S10.5: the refused write had given it a lower sequence, and that claim has kept its slot.
@@ -1445,6 +1445,10 @@ class Oracle:
             self._rated_starts.append(self.elapsed)
         self.events.append(("TaskStarted", first.id))
         return True
+
+    def _next_start(self) -> str | None:
+        """Return the next task that the queue has started in this step, for the cases that no clause decides."""
+        return next((one for one in self._starts if one not in self.running), None)
 
     def _new_rival_of(self, first: Item, ready: Collection[Item]) -> Item | None:
         """S3.1: return the consumer's best task, if it is new and has no fixed order with this one of another queue."""
