@@ -2,11 +2,12 @@
 
 import asyncio
 import sys
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
 from durable_queue import task
 from durable_queue._engine.lifecycle.until_done import Duty
+from tests.helpers.waiting import until
 
 SOURCE = """
 import os, subprocess, sys, time
@@ -69,7 +70,13 @@ class Tool:
         """Write the next version, with some more lines before the call of `main`."""
         new = self.folder / "tool.new"
         new.write_text(SOURCE.format(version=self.version + 1, lines=lines))
-        new.replace(self.script)
+
+        def replace():
+            # Windows refuses while the worker reads the script to look for an edit.
+            with suppress(PermissionError):
+                return new.replace(self.script)
+
+        until(replace)
         self.version += 1
 
     def runs(self):
