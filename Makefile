@@ -55,7 +55,7 @@ coverage: $(DEV_READY) $(if $(TESTS),,system-packages) ## Measure branch coverag
 	$(BIN)/coverage run -m pytest $(PARALLEL) $(TESTS); status=$$?; \
 		$(BIN)/coverage combine --quiet && $(BIN)/coverage html --quiet && $(BIN)/coverage report && exit $$status
 
-test-windows: ## Run the demo and the core of the suite with a Windows Python under Wine
+test-windows: ## Run the demo and most tests with a Windows Python under Wine
 	@PYTHON="$(PYTHON)" .ci/windows $(TESTS)
 
 system-packages: $(VENV)/.made-by-$(VERSION) ## Install the system packages that test-all needs, or name them

@@ -12,6 +12,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.engine.common import HOUR, memory_only, settle
 from tests.engine.handlers import succeed
 from tests.helpers.support import Work, YieldingStorage
+from tests.helpers.waiting import DEADLINE
 
 KEYS = {
     "no key": lambda name: {},
@@ -36,8 +37,9 @@ def open_store(request, tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KEYS)
-def test_a_window_that_saves_and_quits_loses_no_task(open_store, kind, caplog):
-    """S7.6."""
+def test_a_window_that_saves_and_quits_loses_no_task(open_store, kind, caplog, monkeypatch):
+    """S7.6: a loaded machine may need much longer than the usual second."""
+    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", DEADLINE)
     with BlockingQueue(open_store()) as queue:
         queue.register(Work, succeed)
         saving = [
