@@ -22,7 +22,7 @@ from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import QueueClock
-from durable_queue.errors import HandOffExpiredError, TaskParkedError
+from durable_queue.errors import HandOffExpiredError, TaskExpiredError, TaskParkedError
 from durable_queue.tasks import StoredTask, TaskStatus
 
 CLOCK_SETBACK = 3600.0
@@ -112,7 +112,7 @@ class Housekeeping:
             for rule, _ in tx.used_runs:
                 self._undeclared.note_run(rule.name)
         for rule, run in tx.used_runs:
-            if run.expires_at is not None and run.expires_at <= tx.now:
+            if run.last_failure is not None and run.last_failure.error_type == TaskExpiredError.__name__:
                 self._expired_runs.add(rule.name, run)
         await plan_next_runs(tx, self._factories)
 

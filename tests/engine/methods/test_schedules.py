@@ -338,6 +338,19 @@ async def test_only_one_of_several_unexpired_times_is_made_up_for(
     assert await next_times(queue) == {"hourly": int(back_at) + 1}
 
 
+@memory_only
+async def test_a_cancelled_run_is_not_made_up_for(queue, clock, notes):
+    """S18.3, S18.6: it would have expired at the start."""
+    queue.register(Work, notes)
+    daily = await queue.schedule("daily", Work(1), every=DAY, expires_in=12 * HOUR)
+    clock.advance(3 * DAY + HOUR)
+
+    await queue.cancel(daily.task_id)
+    await run_all(queue)
+
+    assert (notes.ran, await next_times(queue)) == ([], {"daily": 96.0})
+
+
 @pytest.fixture
 async def after_three_days(make_queue, flaky, clock, notes):
     """A queue that has just started, and has found the first run of a daily schedule expired."""

@@ -1495,7 +1495,7 @@ class Oracle:
             return False
         return (item.due or self.now) <= self.now or (item.status == "retryScheduled" and item.attempts > 0)
 
-    def _plan_next_run(self, run: Item) -> None:
+    def _plan_next_run(self, run: Item, reason: str | None = None) -> None:
         """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
         if run.every is not None:
             due = run.due + run.every
@@ -1503,7 +1503,7 @@ class Oracle:
                 due += run.every
             next_id = _next_run_id(run)
             self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
-            if run.expires is not None and run.expires <= self.now:
+            if reason == "TaskExpiredError":
                 self._after_expired[next_id] = run.due, run.every
             self.items[next_id].held, run.every = run.held, None
 
@@ -1596,7 +1596,7 @@ class Oracle:
             self._end(item, "failed", reason)
 
     def _end(self, item: Item, status: str, reason: str | None = None) -> None:
-        self._plan_next_run(item)
+        self._plan_next_run(item, reason)
         item.status, item.ended_at, item.outlasts = status, self.now, frozenset()
         if status == "completed":
             # Its last failure stays as it is.
