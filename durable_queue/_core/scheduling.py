@@ -192,8 +192,12 @@ async def make_up_after(tx: Transaction, expired: StoredTask, factories: Mapping
     if rule is None or planned is None or (expires_in := _expires_in(run, planned)) is None:
         return
     at = _latest_time(rule, expired.next_attempt_at, after=tx.now - expires_in, until=tx.now)
-    if at is not None and at < planned:
-        tx.put(_rescheduled(rule, changed(run, updated_at=tx.now), at, planned, factories))
+    if at is None or at >= planned:
+        return
+    moved = _rescheduled(rule, changed(run, updated_at=tx.now, last_failure=None), at, planned, factories)
+    # If the factory has raised, the run still has the call of the future time, which would then run twice.
+    if moved.last_failure is None:
+        tx.put(moved)
 
 
 def _latest_time(

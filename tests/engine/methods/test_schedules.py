@@ -5,9 +5,17 @@ import sys
 
 import pytest
 
-from durable_queue import PayloadError, QueueInUseError, TaskStatus, UnknownTaskTypeError, task
+from durable_queue import (
+    BlockingQueue,
+    MemoryQueueStorage,
+    PayloadError,
+    QueueInUseError,
+    TaskStatus,
+    UnknownTaskTypeError,
+    task,
+)
 from durable_queue.queue import engine_of
-from durable_queue.testing import FAKE_START, WRITES, advance
+from durable_queue.testing import FAKE_START, WRITES, advance, run_until_idle, simulate
 from tests.engine.common import (
     DAY,
     HOUR,
@@ -374,6 +382,30 @@ async def test_the_run_that_makes_up_waits_a_second_for_its_function(after_three
     clock.advance(SECOND)
 
     assert [day for _, day in await eventually(lambda: notes.ran)] == [4]
+
+
+@memory_only
+async def test_a_time_for_which_the_function_raises_is_not_made_up_for(after_three_days, clock, notes):
+    """S18.3: the run would otherwise have the next day's call, which would then run twice."""
+    calls = {5: Work(5), 6: Work(6)}
+    await after_three_days.schedule("daily", lambda at: calls[at.day], every=DAY, expires_in=12 * HOUR)
+
+    await advance(after_three_days, clock, DAY)
+
+    assert notes.ran == [(96.0, 5)]
+
+
+def test_run_until_idle_makes_up_for_a_time_in_a_simulation_too():
+    """S18.3."""
+    with simulate() as clock, BlockingQueue(MemoryQueueStorage(), start=False) as queue:
+        queue.register(Work, succeed)
+        queue.schedule("daily", Work(), every=DAY, expires_in=12 * HOUR)
+        clock.advance(3 * DAY + HOUR)
+        queue.start()
+
+        run_until_idle(queue)
+
+        assert queue.counts()["completed"] == 1
 
 
 @memory_only
