@@ -19,6 +19,11 @@ class Photos(Program):
     def shows(self, **expected):
         until(lambda: self.do("look"), lambda seen: expected.items() <= seen.items())
 
+    def click(self, button):
+        # Qt ignores a click on a disabled button, and the status may show the end one refresh before the buttons do.
+        until(lambda: self.do("look"), lambda seen: button in seen["buttons"])
+        super().click(button)
+
 
 @pytest.fixture
 def start(tmp_path):
