@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import time
 
 import pytest
 
@@ -114,7 +115,9 @@ async def test_a_caller_that_enqueues_without_end_does_not_keep_the_queue_open(m
     queue.register(Work)
 
     async def produce():
-        while True:
+        # The timeout of pytest does not reliably end a busy event loop.
+        end = time.monotonic() + DEADLINE
+        while time.monotonic() < end:
             stored.append(await queue.enqueue(Work()))
 
     producing = asyncio.create_task(produce())

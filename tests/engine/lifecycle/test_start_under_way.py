@@ -94,16 +94,17 @@ async def test_a_timeout_covers_the_wait_for_the_start(clock, call_during_start,
 
 
 async def test_a_drain_waits_while_the_start_opens_a_file(tmp_path):
-    """S7.19."""
+    """S7.19: the drain has the first turn to open the file, so it goes on while the start is still at that step."""
+    async with DurableQueue(tmp_path / "queue.db", start=False) as producer:
+        producer.register(Work)
+        task_id = await producer.enqueue(Work())
     queue = DurableQueue(tmp_path / "queue.db")
     queue.register(Work, succeed)
 
-    async def produce():
-        task_id = await queue.enqueue(Work())
-        await queue.drain()
-        return await queue.get_task(task_id)
-
-    _, task = await asyncio.gather(queue.start(), produce())
-    await queue.close()
+    try:
+        await asyncio.gather(queue.drain(), queue.start())
+        task = await queue.get_task(task_id)
+    finally:
+        await queue.close()
 
     assert task.status is TaskStatus.COMPLETED

@@ -8,6 +8,7 @@ import os
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
+from traceback import walk_stack
 
 from docs.examples import notes
 from durable_queue import BlockingQueue, RunState
@@ -65,10 +66,14 @@ class DrivenWindow(notes.Window):
         sys.exit(3)
 
     def stall(self):
-        """Keep the helper busy until the window is gone, as a slow disk would."""
-        is_gone = threading.Event()
-        self.bind("<Destroy>", lambda _: is_gone.set())
-        self.helper.submit(is_gone.wait)
+        """Keep the helper busy until the ending program waits for it, as a slow disk would."""
+        main_thread = threading.main_thread()
+
+        def is_waiting_for_the_helper():
+            names = {one.f_code.co_name for one, _ in walk_stack(sys._current_frames()[main_thread.ident])}
+            return {"finish", "result"} <= names or {"shutdown", "join"} <= names
+
+        self.helper.submit(until, is_waiting_for_the_helper)
 
     def type_ahead(self, keys):
         """Press the keys, and do not wait for the saves."""
