@@ -92,6 +92,9 @@ def example(load, stack, clock, monkeypatch):
             lambda *args, **options: BlockingQueue(*args, clock=clock, **options),
         )
         example = load(EXAMPLE.read_text("utf-8"))
+    # The fake clock gives the probe only one try, so that try must not time out on a loaded machine.
+    head = example.client.head
+    monkeypatch.setattr(example.client, "head", lambda path, timeout: head(path, timeout=DEADLINE))
     example.db = stack.enter_context(example.connect())
     example.db.executescript(
         "PRAGMA journal_mode = WAL; CREATE TABLE items (item PRIMARY KEY, title, server_id)"

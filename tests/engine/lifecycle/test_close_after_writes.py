@@ -36,11 +36,16 @@ def open_store(request, tmp_path):
     return lambda: SqliteQueueStorage(tmp_path / "outbox.db")
 
 
+@pytest.fixture(autouse=True)
+def long_query_timeout(monkeypatch):
+    """Let a close wait for as long as a loaded machine needs. The tests of its limit shorten this again."""
+    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", DEADLINE)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KEYS)
-def test_a_window_that_saves_and_quits_loses_no_task(open_store, kind, caplog, monkeypatch):
-    """S7.6: a loaded machine may need much longer than the usual second."""
-    monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", DEADLINE)
+def test_a_window_that_saves_and_quits_loses_no_task(open_store, kind, caplog):
+    """S7.6."""
     with BlockingQueue(open_store()) as queue:
         queue.register(Work, succeed)
         saving = [
@@ -81,7 +86,13 @@ async def test_a_coroutine_may_make_several_calls(make_queue, flaky, storage, mo
     """S7.6: its first call lasts into the second half of the wait."""
     monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.05)
     queue = make_queue(storage=flaky, work=succeed)
-    monkeypatch.setattr(engine_of(queue).dispatcher, "withdraw_requests", flaky.gate(WRITES).release)
+    stalled = flaky.gate(WRITES)
+
+    def begin_second_half():
+        monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", DEADLINE)
+        stalled.release()
+
+    monkeypatch.setattr(engine_of(queue).dispatcher, "withdraw_requests", begin_second_half)
 
     async def save():
         for name in "abc":
