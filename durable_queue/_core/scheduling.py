@@ -18,7 +18,7 @@ from durable_queue._core.transitions import changed
 from durable_queue.clock import later
 from durable_queue.errors import CorruptRecordError, TaskStateError
 from durable_queue.schedules import ScheduleRule
-from durable_queue.tasks import StoredTask, TaskStatus, format_instant
+from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, format_instant
 
 GROUP = "#schedules"
 """The group of all runs: its pending members that have a rule are the schedules."""
@@ -176,28 +176,34 @@ def _successor_id(run: StoredTask) -> str:
     return blake2b(run.id.encode(), digest_size=16).hexdigest()
 
 
-async def make_up_after(tx: Transaction, expired: StoredTask, factories: Mapping[str, TaskFactory]) -> None:
+async def make_up_after(
+    tx: Transaction, expired: StoredTask, factories: Mapping[str, TaskFactory]
+) -> TaskFailure | None:
     """Move the successor of an expired run back to the latest time that has passed, if that time has not expired.
 
     An earlier time would have less left of its `expires_in`. Behind a backlog, each run would then expire in turn.
+
+    Returns:
+        The failure of the factory, if it has raised for that time. The successor then stays where it is.
     """
     try:
         run = await tx.get(_successor_id(expired))
     except CorruptRecordError:
-        return
+        return None
     # The successor may have started or ended since, or the schedule may have been changed.
     if run is None or run.status is not TaskStatus.PENDING or run.schedule != expired.schedule:
-        return
+        return None
     rule, planned = run.schedule, run.next_attempt_at
     if rule is None or planned is None or (expires_in := _expires_in(run, planned)) is None:
-        return
+        return None
     at = _latest_time(rule, expired.next_attempt_at, after=tx.now - expires_in, until=tx.now)
     if at is None or at >= planned:
-        return
+        return None
     moved = _rescheduled(rule, changed(run, updated_at=tx.now, last_failure=None), at, planned, factories)
     # If the factory has raised, the run still has the call of the future time, which would then run twice.
     if moved.last_failure is None:
         tx.put(moved)
+    return moved.last_failure
 
 
 def _latest_time(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Collection, Iterable
 from datetime import datetime
@@ -22,8 +23,10 @@ from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.clock import QueueClock
-from durable_queue.errors import HandOffExpiredError, TaskExpiredError, TaskParkedError
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.errors import HandOffExpiredError, TaskParkedError
+from durable_queue.tasks import StoredTask, TaskStatus, kind_of
+
+logger = logging.getLogger("durable_queue")
 
 CLOCK_SETBACK = 3600.0
 """Seconds by which the clock must go back before tasks are planned again; less only makes waits a little longer."""
@@ -112,7 +115,7 @@ class Housekeeping:
             for rule, _ in tx.used_runs:
                 self._undeclared.note_run(rule.name)
         for rule, run in tx.used_runs:
-            if run.last_failure is not None and run.last_failure.error_type == TaskExpiredError.__name__:
+            if kind_of(run.last_failure) == "expired":
                 self._expired_runs.add(rule.name, run)
         await plan_next_runs(tx, self._factories)
 
@@ -141,8 +144,14 @@ class Housekeeping:
         if self._is_replanning:
             await self._replan(tx)
         taken.expired_runs = self._expired_runs.take_due()
-        for run in taken.expired_runs.values():
-            await make_up_after(tx, run, self._factories)
+        for name, run in taken.expired_runs.items():
+            if failure := await make_up_after(tx, run, self._factories):
+                logger.warning(
+                    "schedule %r does not make up for its latest missed time, because its function has raised %s",
+                    name,
+                    failure.error_type,
+                    extra={"task_id": run.id, "task_type": run.type},
+                )
         taken.to_review = self._to_review[:HOUSEKEEPING_BATCH]
         del self._to_review[:HOUSEKEEPING_BATCH]
         taken.deadlines = timers.take_deadlines(tx.now)

@@ -385,14 +385,19 @@ async def test_the_run_that_makes_up_waits_a_second_for_its_function(after_three
 
 
 @memory_only
-async def test_a_time_for_which_the_function_raises_is_not_made_up_for(after_three_days, clock, notes):
-    """S18.3: the run would otherwise have the next day's call, which would then run twice."""
+async def test_a_time_for_which_the_function_raises_is_not_made_up_for(
+    after_three_days, clock, notes, caplog
+):
+    """S18.3, S18.7: the run would otherwise have the next day's call, which would then run twice."""
     calls = {5: Work(5), 6: Work(6)}
     await after_three_days.schedule("daily", lambda at: calls[at.day], every=DAY, expires_in=12 * HOUR)
 
     await advance(after_three_days, clock, DAY)
 
     assert notes.ran == [(96.0, 5)]
+    assert caplog.messages == [
+        "schedule 'daily' does not make up for its latest missed time, because its function has raised KeyError"
+    ]
 
 
 def test_run_until_idle_makes_up_for_a_time_in_a_simulation_too():
@@ -406,6 +411,20 @@ def test_run_until_idle_makes_up_for_a_time_in_a_simulation_too():
         run_until_idle(queue)
 
         assert queue.counts()["completed"] == 1
+
+
+def test_a_paused_queue_keeps_its_second_in_a_simulation_too():
+    """S18.3: outside a simulation, `advance` does not drain a paused queue."""
+    with simulate() as clock, BlockingQueue(MemoryQueueStorage(), start=False) as queue:
+        queue.register(Work, succeed)
+        queue.schedule("daily", Work(), every=DAY, expires_in=12 * HOUR)
+        clock.advance(3 * DAY + HOUR)
+        queue.start(paused=True)
+
+        advance(queue, clock, SECOND / 2)
+        assert [run.next_attempt_at for run in queue.get_tasks(status="pending")] == [FAKE_START + 4 * DAY]
+        advance(queue, clock, SECOND)
+        assert [run.next_attempt_at for run in queue.get_tasks(status="pending")] == [FAKE_START + 3 * DAY]
 
 
 @memory_only
