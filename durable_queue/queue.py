@@ -787,8 +787,8 @@ class DurableQueue(QueueBase):
             priority: the priority of each run. With 0, a run has the priority of its call.
             expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
                 continues. If a later time has been missed too, and has not expired, the latest such time gets a run.
-                That run waits for the first second after a start, or until `drain` or `work_until_done` is called. So
-                call this method before the start or right after it.
+                That run starts no sooner than one second after `start`, unless you call `drain` or `work_until_done`.
+                So call this method before the start or right after it.
 
         Returns:
             The `Schedule`, with the time of its next run.

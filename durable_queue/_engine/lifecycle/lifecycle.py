@@ -409,6 +409,7 @@ class Lifecycle:
             ending, pacer = self._end_handlers(stop), self._parts.pacer
             with watching(self._parts, (), has_grace=lambda: bool(stop.grace_timers)):
                 interrupted = await (ending if pacer is None else pacer.drive_stop(ending))
+            await self._store_missed_times()
             await self._parts.runners.wait_stopped()
             if self._abandoned:
                 await self._publish_stopped()
@@ -490,6 +491,17 @@ class Lifecycle:
         self._worker.stop()
         self.retention.stop()
         return [*dropped, *claimed]
+
+    async def _store_missed_times(self) -> None:
+        """Plan the missed times that schedules have yet to make up for, because the next program cannot know of them.
+
+        It gives up after a second, or if the storage fails.
+        """
+        parts = self._parts
+        if self._lock.state is LockState.HELD and (runs := parts.expired_runs.take_due()):
+            make_up = partial(parts.housekeeping.make_up, expired_runs=runs)
+            with suppress(Exception):
+                await within(parts.clock, CLEANUP_GRACE, self._writer.change(make_up), "")
 
     async def _publish_stopped(self) -> None:
         """Tell other programs why nothing runs although this queue keeps the lock."""

@@ -3,6 +3,7 @@
 The run that makes up starts at once, with a copy of the expired run's arguments unless `schedule` has been called. But
 a program usually starts its queue first, and only then passes today's arguments, or the function that makes them.
 So nothing is made up for during the first second after a start, unless the program already waits for its tasks.
+A stop within that second stores the run, and leaves it to the next start.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime
 
 from durable_queue._core.concluding import conclude
@@ -119,6 +119,17 @@ class Housekeeping:
                 self._expired_runs.add(rule.name, run)
         await plan_next_runs(tx, self._factories)
 
+    async def make_up(self, tx: Transaction, expired_runs: Mapping[str, StoredTask]) -> None:
+        """Plan the latest missed time of each schedule, given its name and its expired run."""
+        for name, run in expired_runs.items():
+            if failure := await make_up_after(tx, run, self._factories):
+                logger.warning(
+                    "schedule %r does not make up for its latest missed time, because its function has raised %s",
+                    name,
+                    failure.error_type,
+                    extra={"task_id": run.id, "task_type": run.type},
+                )
+
     def check_clock(self, clock: QueueClock) -> None:
         """Plan retries and schedules again if the wall clock has been set back a long way."""
         offset = clock.now().timestamp() - clock.monotonic()
@@ -144,14 +155,7 @@ class Housekeeping:
         if self._is_replanning:
             await self._replan(tx)
         taken.expired_runs = self._expired_runs.take_due()
-        for name, run in taken.expired_runs.items():
-            if failure := await make_up_after(tx, run, self._factories):
-                logger.warning(
-                    "schedule %r does not make up for its latest missed time, because its function has raised %s",
-                    name,
-                    failure.error_type,
-                    extra={"task_id": run.id, "task_type": run.type},
-                )
+        await self.make_up(tx, taken.expired_runs)
         taken.to_review = self._to_review[:HOUSEKEEPING_BATCH]
         del self._to_review[:HOUSEKEEPING_BATCH]
         taken.deadlines = timers.take_deadlines(tx.now)

@@ -384,6 +384,44 @@ async def test_the_run_that_makes_up_waits_a_second_for_its_function(after_three
     assert [day for _, day in await eventually(lambda: notes.ran)] == [4]
 
 
+@pytest.mark.parametrize("grace", [None, 0])
+async def test_a_program_that_ends_at_once_leaves_the_missed_time_to_the_next(
+    after_three_days, make_queue, notes, grace
+):
+    """S18.3."""
+    await declare_daily(after_three_days)
+    await after_three_days.close(grace=grace)
+    assert notes.ran == []
+
+    await run_all(make_queue(work=notes))
+
+    assert notes.ran == [(73.0, 4)]
+
+
+@memory_only
+async def test_a_stop_ends_although_it_cannot_store_the_missed_time(after_three_days, flaky):
+    """S18.3."""
+    flaky.fail(WRITES)
+
+    await after_three_days.stop()
+
+    assert await next_times(after_three_days) == {"daily": 96.0}
+
+
+def test_work_until_done_makes_up_for_a_time_at_once():
+    """S18.3."""
+    with simulate() as clock, BlockingQueue(MemoryQueueStorage(), start=False) as queue:
+        queue.register(Work, succeed)
+        queue.schedule("daily", Work(), every=DAY, expires_in=12 * HOUR)
+        clock.advance(3 * DAY + HOUR)
+        queue.enqueue(Work(), delay=HOUR)
+
+        queue.work_until_done()
+
+        starts = sorted(one.started_at - FAKE_START for one in queue.get_tasks(status="completed"))
+        assert starts == [3 * DAY + HOUR, 3 * DAY + 2 * HOUR]
+
+
 @memory_only
 async def test_a_time_for_which_the_function_raises_is_not_made_up_for(
     after_three_days, clock, notes, caplog
@@ -413,7 +451,7 @@ def test_run_until_idle_makes_up_for_a_time_in_a_simulation_too():
         assert queue.counts()["completed"] == 1
 
 
-def test_a_paused_queue_keeps_its_second_in_a_simulation_too():
+def test_a_paused_queue_in_a_simulation_waits_a_second_before_it_makes_up():
     """S18.3: outside a simulation, `advance` does not drain a paused queue."""
     with simulate() as clock, BlockingQueue(MemoryQueueStorage(), start=False) as queue:
         queue.register(Work, succeed)

@@ -1192,6 +1192,9 @@ class Oracle:
                 self._fail(item, "TaskInterruptedError")
             else:
                 self._take_back(item)
+        # S18.3: a stop also ends the wait after the start.
+        self._makes_up_from = self.elapsed
+        self._make_up()
 
     def _take_back(self, item: Item) -> None:
         self._was_resumed(item)

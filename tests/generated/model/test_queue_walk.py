@@ -185,7 +185,8 @@ def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots, t
 
 
 @pytest.mark.parametrize("has_just_started", [True, False])
-def test_a_missed_time_runs_after_an_expired_one(has_just_started):
+@pytest.mark.parametrize("stops", [True, False])
+def test_a_missed_time_runs_after_an_expired_one(has_just_started, stops):
     """S18.3."""
     walk = QueueWalk()
     wanted = attrs.asdict(Node(name="run", expires_in=2 * HOUR))
@@ -195,7 +196,7 @@ def test_a_missed_time_runs_after_an_expired_one(has_just_started):
         *([] if has_just_started else [wait]),
         partial(walk.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None),
         partial(walk.set_the_clock, delta=5 * HOUR, sign=1),
-        wait,
+        partial(walk.stop_and_start, handing_off=False, fault=None) if stops else wait,
     ]
     try:
         for step in steps:
