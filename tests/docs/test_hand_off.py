@@ -36,10 +36,11 @@ def queue(guide):
         yield queue
 
 
-def test_a_report_after_the_deadline_changes_nothing(guide, queue):
+def test_a_report_after_the_deadline_changes_nothing(guide, queue, capsys):
     [(task_id, reference)] = guide.print_jobs
     guide.on_printed(queue, task_id, reference)
 
+    assert "ignored a repeated or late report" in capsys.readouterr().out
     assert queue.get_task(task_id).status == "failed"
 
 
