@@ -423,8 +423,8 @@ class BlockingQueue:
         This keeps a GUI from freezing, as in ``queue.begin(queue.asynchronous.cancel(task_id))``. The coroutines start
         in the order of the calls. The first call on a queue does wait until the storage is open.
 
-        `close` waits up to two seconds for a coroutine that is in a call such as `enqueue` or `cancel`. It then cancels
-        the coroutines that have not ended.
+        `close` waits up to two seconds for a coroutine that is in a writing call, such as `DurableQueue.enqueue`. It
+        then cancels the coroutines that have not ended.
 
         Returns:
             A future for the coroutine's result or error. Cancelling the future cancels the coroutine. The future's
