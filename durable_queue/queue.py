@@ -788,7 +788,8 @@ class DurableQueue(QueueBase):
             expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
                 continues. If a later time has been missed too, and has not expired, the latest such time gets a run.
                 That run starts no sooner than one second after `start`, unless you call `drain` or `work_until_done`.
-                So call this method before the start or right after it.
+                So call this method before the start or right after it, in every program that starts the queue. If the
+                queue stops within that second, it stores the run, and the next start runs it at once.
 
         Returns:
             The `Schedule`, with the time of its next run.

@@ -495,9 +495,11 @@ class Lifecycle:
     async def _store_missed_times(self) -> None:
         """Plan the missed times that schedules have yet to make up for, because the next program cannot know of them.
 
-        It gives up after a second, or if the storage fails.
+        It gives up if the storage fails. After a second, it leaves a slow write to the release of the lock, which
+        waits for it until the grace is over.
         """
         parts = self._parts
+        # All runs are due, because the worker has stopped.
         if self._lock.state is LockState.HELD and (runs := parts.expired_runs.take_due()):
             make_up = partial(parts.housekeeping.make_up, expired_runs=runs)
             with suppress(Exception):
