@@ -12,7 +12,6 @@ import sys
 import threading
 import time
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
 
 from durable_queue import DurableQueue, QueueInUseError, RetryPolicy, StorageError
@@ -21,7 +20,11 @@ from tests.helpers.support import Work
 
 FILE, MARKS = Path(sys.argv[2]), Path(sys.argv[3])
 RETRIED = RetryPolicy.fixed(max_attempts=3, delay=timedelta(0))
-say = partial(print, flush=True)
+
+
+def say(line):
+    """Print a line without a buffer. Python aborts if it exits while a daemon thread has the lock of that buffer."""
+    os.write(sys.stdout.fileno(), f"{line}\n".encode())
 
 
 def mark(task):
