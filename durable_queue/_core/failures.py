@@ -24,6 +24,9 @@ from durable_queue.errors import (
 )
 from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
 
+PROGRAM_MESSAGE = "_durable_queue_message"
+"""The attribute in which an error has the last words of a failed program. It also passes to another process."""
+
 _FRAMES_KEPT = 40
 
 _DEAD_REASONS: dict[FailureKind | None, DeadReason] = {
@@ -56,6 +59,9 @@ def failure_of(
         leaf = leaf or leaves_of(error)[0]
         name = type(leaf).__name__
         text = f"{text_of(leaf) or name} ({name} in a group: {text})"
+    # The error of `context.popen` has to stay a plain CalledProcessError, whose own text has only the status.
+    if isinstance(message := vars(leaf or error).get(PROGRAM_MESSAGE), str):
+        text += f"\n{message}"
     trace = (trace_of(error) if error.__traceback__ else "") + (PAYLOAD_NOTE if kind == "payload" else "")
     return TaskFailure(
         error=storable(text, ERROR_TEXT_LIMIT),

@@ -179,15 +179,17 @@ class TaskContext:
         """Start a program that ends with this task, and return it as a `subprocess.Popen`.
 
         Use the result in ``with``, or in a coroutine in ``async with``. The end of the block waits for the program, and
-        discards the output that you have not read. The program and its process group are ended if the block raises, if
-        the task is asked to stop, or if your application dies. The next attempt begins only when they are gone.
+        discards the output that neither you nor another `popen` reads. The program and its process group are ended if
+        the block raises, if the task is asked to stop, or if your application dies. The next attempt begins only when
+        they are gone.
 
         The program has no terminal. It has no input either, unless you pass `stdin`.
 
         Args:
             args: the program and its arguments, as for `subprocess.Popen`.
             grace: how long the program has between SIGTERM and SIGKILL. On Windows it is killed at once.
-            check: whether the end of the block raises `subprocess.CalledProcessError` for a status other than 0.
+            check: whether the end of the block raises `subprocess.CalledProcessError` for a status other than 0. With
+                ``stderr=PIPE``, that error and the task's failure get the last 2,000 characters that you have not read.
             options: the other options of `subprocess.Popen`, except `start_new_session` and `process_group`.
 
         Raises:

@@ -16,12 +16,13 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from typing import IO, Any, Self
 
 from durable_queue._engine.handlers.backend import PROGRAM_POLL_SECONDS, Backend
+from durable_queue._engine.handlers.drained_pipe import DrainedPipe
 from durable_queue._engine.notices import DESCENDANT_IS_ENDED
 from durable_queue._util.guarded_tree import GuardedTree
 from durable_queue._util.loops import running_loop
@@ -48,8 +49,7 @@ class Program(Popen[Any]):
             return self
 
         backend.process.check()
-        for name in options.keys() & {"start_new_session", "process_group"}:
-            raise TypeError(f"context.popen always gives the program a session of its own; leave {name} out")
+        _refuse_own_session(options)
         if backend.has_ended:
             raise TaskStateError(
                 f"the attempt of task {backend.task.id!r} has ended; it cannot start a program"
@@ -58,10 +58,15 @@ class Program(Popen[Any]):
             raise TaskCancelledError("cancellation was requested, so the program was not started")
         self._backend, self._check, self._tree_lock = backend, check, threading.RLock()
         self._communicating = threading.RLock()
+        self._drained: dict[IO[Any], DrainedPipe] = {}
+        # The other programs that were given one of our pipes.
+        self._readers: list[tuple[IO[Any], Program]] = []
         self._tree: GuardedTree | None = GuardedTree(start, grace, backend.lock_name)
         # One expression, because several threads of the handler may be the first.
         self._lists = [vars(backend).setdefault("programs", [])]
         self._lists += [step.programs for step in backend.steps_of_caller()]
+        for other in list(self._lists[0]):
+            other.note_reader(self, [options.get("stdin"), *options.get("pass_fds", ())])
         for programs in self._lists:
             programs.append(self)
         if backend.is_cancel_requested or backend.has_ended:
@@ -102,6 +107,16 @@ class Program(Popen[Any]):
                 "write `with context.popen(...):`, which waits for it"
             )
         self._raise_if_failed()
+
+    # For the other programs of the attempt
+
+    def note_reader(self, reader: Program, files: Collection[Any]) -> None:
+        """Leave each of our pipes to a new program, if it is among these files or descriptors."""
+        for pipe in filter(None, (self.stdout, self.stderr)):
+            # The end of our block may close it at any time.
+            with suppress(ValueError):
+                if pipe in files or pipe.fileno() in files:
+                    self._readers.append((pipe, reader))
 
     # What `Popen` has
 
@@ -181,16 +196,26 @@ class Program(Popen[Any]):
 
     def _let_finish(self) -> None:
         """Wait for the program, and then a moment for its descendants."""
+
+        def has_exited() -> bool:
+            # At each look, because a reader such as ``head`` may leave before the end of the output.
+            self._drain_pipes()
+            return self._status() is not None
+
         with self._communicating:
-            for pipe in filter(None, (self.stdout, self.stderr)):
-                # Only closing an unread pipe would kill the writer, and leaving it open would block the writer.
-                if not (pipe.closed or self.is_gone()):
-                    threading.Thread(target=_discard, args=[pipe, os.dup(pipe.fileno())], daemon=True).start()
+            self._drain_pipes()
         # The program may wait for the end of its input.
         _close(self.stdin)
-        _wait_until(lambda: self._status() is not None)
-        if not (_wait_until(self.is_gone, DESCENDANT_SECONDS) or self.is_cut_off):
+        _wait_until(has_exited)
+        if not (_wait_until(lambda: has_exited() and self.is_gone(), DESCENDANT_SECONDS) or self.is_cut_off):
             self._backend.warn(DESCENDANT_IS_ENDED)
+
+    def _drain_pipes(self) -> None:
+        """Begin to discard the output that no other program is reading."""
+        for pipe in filter(None, (self.stdout, self.stderr)):
+            is_read = any(given is pipe and not reader.is_gone() for given, reader in self._readers)
+            if not (is_read or pipe.closed or pipe in self._drained):
+                self._drained[pipe] = DrainedPipe(pipe)
 
     def _status(self) -> int | None:
         """Return the exit status, or None."""
@@ -218,7 +243,20 @@ class Program(Popen[Any]):
 
     def _raise_if_failed(self) -> None:
         if self._check and self.returncode:
-            raise subprocess.CalledProcessError(self.returncode, self.args)
+            error = subprocess.CalledProcessError(self.returncode, self.args)
+            # A program without a block still has its pipes.
+            self._drain_pipes()
+            if self.stderr in self._drained:
+                self._drained[self.stderr].add_to(error)
+            raise error
+
+
+def _refuse_own_session(options: Mapping[str, Any]) -> None:
+    names = [*options.keys() & {"start_new_session", "process_group"}]
+    if sys.platform != "win32" and options.get("preexec_fn") in (os.setsid, os.setpgrp):
+        names.append("preexec_fn")
+    if names:
+        raise TypeError(f"context.popen always gives the program a session of its own; leave {names[0]} out")
 
 
 def _close(pipe: IO[Any] | None) -> None:
@@ -226,15 +264,6 @@ def _close(pipe: IO[Any] | None) -> None:
     with suppress(OSError):
         if pipe is not None:
             pipe.close()
-
-
-def _discard(pipe: IO[Any], descriptor: int) -> None:
-    """Close a pipe, and read a copy of its descriptor to the end."""
-    # First, so that a reader in another thread finishes its `read` or gets an error. It must not miss a part unawares.
-    _close(pipe)
-    with suppress(OSError), open(descriptor, "rb", buffering=0) as copy:
-        while copy.read(65536):
-            pass
 
 
 def _merged(given: Mapping[str, Any], added: Mapping[str, Any]) -> dict[str, Any]:

@@ -7,8 +7,8 @@ import sys
 import venv
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
-from subprocess import PIPE, TimeoutExpired, check_output
+from contextlib import contextmanager, nullcontext, suppress
+from subprocess import PIPE, CalledProcessError, TimeoutExpired, check_output
 
 import pytest
 
@@ -90,6 +90,80 @@ def test_the_end_of_the_block_takes_nothing_from_a_reader_in_another_thread(cont
     os.close(reading)
     os.close(writing)
     assert output.result().count(b"x") == 2_200_000
+
+
+@pytest.mark.parametrize("by_number", [False, True])
+def test_the_end_of_the_block_takes_nothing_from_a_second_program(context, by_number):
+    """S34.1: the second program reads slowly, so a rival reader would get most of the output."""
+    count = """
+import os, time
+size = 0
+while data := os.read(0, 20_000):
+    size += len(data)
+    time.sleep(0.002)
+print(size)
+"""
+    with context.popen(python("print('x' * 1_000_000, end='')"), stdout=PIPE) as dump:
+        source = dump.stdout.fileno() if by_number else dump.stdout
+        counter = context.popen(python(count), stdin=source, stdout=PIPE)
+    with counter:
+        assert int(counter.stdout.read()) == 1_000_000
+
+
+def test_a_second_program_that_leaves_early_does_not_block_the_first(context):
+    """S34.1."""
+    with context.popen(python("print('x' * 5_000_000)"), stdout=PIPE) as dump:
+        head = context.popen(python("import os; os.read(0, 1)"), stdin=dump.stdout)
+    with head:
+        assert dump.returncode == 0
+
+
+@pytest.mark.parametrize("has_exited", [False, True])
+@pytest.mark.parametrize(("text", "end"), [(True, "x\nno \ufffd codec"), (False, b"x\r\nno \xff codec")])
+def test_the_error_of_a_failed_program_has_the_end_of_its_unread_message(context, has_exited, text, end):
+    """S34.1."""
+    size = 3000 if has_exited else 300_000
+    source = f"import sys; sys.stderr.buffer.write(b'x' * {size} + b'\\r\\nno \\xff codec'); sys.exit(3)"
+    options = {"encoding": "utf-8"} if text else {}
+    with (
+        pytest.raises(CalledProcessError) as raised,
+        context.popen(python(source), stderr=PIPE, **options) as child,
+    ):
+        until(lambda: not has_exited or child.is_gone())
+    assert type(raised.value) is CalledProcessError
+    assert (len(raised.value.stderr), raised.value.stderr[-len(end) :]) == (2000, end)
+
+
+def test_a_message_that_was_read_is_not_in_the_error(context):
+    """S34.1."""
+    with pytest.raises(CalledProcessError) as raised, context.popen(python("1 / 0"), stderr=PIPE) as child:
+        message = child.stderr.read()
+    assert (b"ZeroDivisionError" in message, raised.value.stderr) == (True, None)
+
+
+@pytest.mark.parametrize("has_block", [True, False])
+@pytest.mark.parametrize("log_tracebacks", [True, False])
+def test_the_message_of_a_program_is_stored_and_logged_only_on_request(caplog, has_block, log_tracebacks):
+    """S34.1, S22.19."""
+
+    def work() -> None:
+        child = TaskContext.current().popen(python("raise SystemExit('no ' + 'codec')"), stderr=PIPE)
+        with child if has_block else nullcontext():
+            child.wait()
+
+    with BlockingQueue(MemoryQueueStorage(), log_tracebacks=log_tracebacks) as queue:
+        failure = queue.wait(start(queue, work)).last_failure
+    assert failure.error.endswith("returned non-zero exit status 1.\nno codec")
+    assert failure.error_class == "subprocess.CalledProcessError"
+    assert ("no codec" in caplog.text) == log_tracebacks
+
+
+@needs_posix
+@pytest.mark.parametrize("name", ["setsid", "setpgrp"])
+def test_a_function_that_would_make_a_process_group_is_refused(context, name):
+    """S34.1."""
+    with pytest.raises(TypeError, match="session of its own; leave preexec_fn out"):
+        context.popen(python(""), preexec_fn=getattr(os, name))
 
 
 @needs_posix

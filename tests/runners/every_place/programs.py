@@ -53,5 +53,18 @@ async def forget_async(folder: Path) -> None:
 
 
 @task
+def complain(folder: Path) -> None:
+    with TaskContext.current().popen(
+        [sys.executable, "-Sc", "raise SystemExit('no ' + 'codec')"], stderr=PIPE
+    ):
+        pass
+
+
+@task
+async def complain_async(folder: Path) -> None:
+    await asyncio.to_thread(complain, folder)
+
+
+@task
 def convert_all(folders: list[Path]) -> list[int]:
     return [convert.bind(folder).output for folder in folders]

@@ -60,6 +60,13 @@ def test_a_status_other_than_0_fails_the_attempt_unless_check_is_false(place, to
     assert_task(place.wait(enqueue(place, tool, check=False)), "completed", result=3)
 
 
+def test_the_stored_failure_has_the_message_of_the_program(place, tool):
+    """S34.1."""
+    failure = place.wait(enqueue(place, tool, function=programs.complain)).last_failure
+
+    assert (failure.error_type, failure.error.splitlines()[1:]) == ("CalledProcessError", ["no codec"])
+
+
 @pytest.mark.parametrize(("manner", "catches"), [("parent", False), ("deaf", False), ("polite", True)])
 def test_a_cancel_ends_the_program_and_the_task_does_not_complete(place, tool, manner, catches):
     """S34.2: not even if the program exits with 0, and the function catches the error and returns a value."""
