@@ -81,6 +81,8 @@ class ExplanationReason:
             `SLOTS` whether such threads have all the slots.
         closed_by: for `GATE` the id of an unfinished task that has closed the gate five times or more, or None.
         is_pause: for `RATE` whether it is the pause after a `RetryAfter`, and no rate limit.
+        restarts_after: for `QUEUE_STOPPING` the ids of the running tasks that hold up the restart of a background
+            worker.
     """
 
     kind: ReasonKind
@@ -100,6 +102,7 @@ class ExplanationReason:
     is_overdue: bool = False
     closed_by: str | None = None
     is_pause: bool = False
+    restarts_after: tuple[str, ...] = ()
 
     __getstate__ = state_of
     __setstate__ = unpickle

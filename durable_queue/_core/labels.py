@@ -56,6 +56,8 @@ def _label(task: Explanation, now: datetime, *, has_consumer: bool) -> str:
         return "Cancelling" if task.cancel_requested else "Running"
     if reason.kind is ReasonKind.DEPENDENCY:
         return _dependency_label(task, reason, has_consumer=has_consumer)
+    if reason.restarts_after:
+        return "Waiting for the worker to restart"
     name = reason.name or ""
     name = name if len(name) <= _MAX_NAME else f"{name[: _MAX_NAME - 3]}..."
     return _LABELS[reason.kind].format(name=name, delay=reason.until and _delay(reason.until, now))

@@ -119,6 +119,7 @@ def named_ids(explanation: Explanation) -> list[str]:
         explanation.would_pass,
     ]
     ids += [reason.closed_by for one in (explanation, explanation.cause) if one for reason in one.reasons]
+    ids += [task_id for reason in explanation.reasons for task_id in reason.restarts_after]
     return list(dict.fromkeys(filter(None, ids)))
 
 
@@ -183,7 +184,7 @@ def render_state(explanation: Explanation, style: Style = PLAIN) -> str:
     reasons = [reason for reason in explanation.reasons if reason.kind in _REASONS_OF_THE_QUEUE]
     if explanation.is_unanswered or not style.is_about_queue:
         reasons = [reason for reason in reasons if reason.kind is not ReasonKind.QUEUE_IDLE]
-    parts += [_queue_sentence(explanation, reason) for reason in reasons]
+    parts += [_queue_sentence(explanation, reason, style) for reason in reasons]
     kinds = [reason.kind for reason in explanation.reasons]
     if explanation.expires_at is not None and ReasonKind.EXPIRED not in kinds:
         parts.append(f"It will be cancelled unless it starts by {style.format_time(explanation.expires_at)}.")
@@ -224,7 +225,10 @@ def _due_retry_sentences(explanation: Explanation, style: Style) -> list[str]:
     return sentences
 
 
-def _queue_sentence(task: Explanation, reason: ExplanationReason) -> str:
+def _queue_sentence(task: Explanation, reason: ExplanationReason, style: Style) -> str:
+    if reason.restarts_after:
+        names = ", ".join(_name(task_id, None, style) for task_id in reason.restarts_after)
+        return f"The tool has changed, and its worker restarts once these tasks have ended: {names}."
     if reason.is_for_standby:
         return "This standby has not taken over yet."
     if reason.kind is not ReasonKind.STORAGE:

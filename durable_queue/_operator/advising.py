@@ -121,6 +121,8 @@ def _advice_on(reason: ExplanationReason) -> str | None:
         return advice_on_fault(reason.storage_fault)
     if reason.is_overdue:
         return _FOR_A_THREAD
+    if reason.restarts_after:
+        return "Wait for those tasks, or cancel them."
     return _FOR_THE_CLUSTER if reason.outage else _FOR_THE_PROGRAM.get(reason.kind)
 
 

@@ -284,7 +284,9 @@ class BlockingQueue:
         thread.end()
         unclosed.pop(thread, None)
 
-    def work_until_done(self, *, schedules: bool | None = None) -> None:
+    def work_until_done(
+        self, *, schedules: bool | None = None, when_done: Callable[[], object] | None = None
+    ) -> None:
         """Start the queue, run tasks until none is left, and stop the queue. See `ensure_worker`.
 
         This waits for every task that is running, pending or retrying, also for its delay, gate or rate limit. It does
@@ -294,12 +296,15 @@ class BlockingQueue:
         If another queue runs the tasks, this returns at once. It also returns after `stop`, and after a signal inside
         `stop_on_signals`. It waits while another program has locked the storage.
 
-        In a worker that `ensure_worker` has started, this also returns after `stop_worker`, and when a new worker has
-        taken over because the tool was edited or upgraded. Tasks may then be left.
+        In a worker that `ensure_worker` has started, this also returns after `stop_worker`, and after an edit or an
+        upgrade of the tool. Tasks may then be left, so put the code that needs all results into `when_done`.
 
         Args:
             schedules: whether to stay for the future runs of schedules too. By default they are left, and a worker that
                 `ensure_worker` has started warns of that. False leaves them without a warning.
+            when_done: a function without arguments, which is called only if no task is left to wait for. It runs in
+                this thread, once the queue has stopped. It may use the queue, but a task that it enqueues waits for the
+                next worker.
 
         Raises:
             QueueStateError: the call comes from a task of this queue.
@@ -315,11 +320,11 @@ class BlockingQueue:
         load_rest()
         consumer = engine.consumer
 
-        async def work() -> None:
+        async def work() -> bool:
             engine.binding.bind()
             parts = consumer, engine.writer, consumer.worker, consumer.lifecycle, engine.waits
             with as_worker(database) as report, nullcontext() if duty is None else duty.on_duty():
-                await UntilDone(*parts, schedules=schedules, duty=duty).run(
+                return await UntilDone(*parts, schedules=schedules, duty=duty).run(
                     report if duty is None else duty.report
                 )
 
@@ -328,8 +333,15 @@ class BlockingQueue:
                 raise TypeError(
                     f"schedules must be True or False, not {schedules!r}; True stays for all of them"
                 )
+            if when_done is not None and (not callable(when_done) or inspect.iscoroutinefunction(when_done)):
+                raise TypeError(
+                    "when_done must be a plain function without arguments; write when_done=report, "
+                    "not when_done=report(), and use no async def"
+                )
             engine.check_can_wait("work_until_done")
-            self._variables.copy().run(self._open().call, work)
+            is_done = self._variables.copy().run(self._open().call, work)
+        if is_done and when_done is not None:
+            when_done()
 
     def ensure_worker(self, command: Sequence[str | os.PathLike[str]]) -> None:
         """Start a background process that runs the tasks, unless a queue runs them already.
@@ -338,8 +350,9 @@ class BlockingQueue:
         The process goes on after this program has exited and its terminal is closed. Its output goes to a file with the
         name of the database and ``.log``. This method waits until the worker has begun, for at most ten seconds.
 
-        The worker begins no task after the tool has been edited or upgraded. It starts the command again instead. If a
-        running worker belongs to another installation of the tool, this method logs a warning.
+        After an edit or an upgrade of the tool, the old worker begins no new task, and starts its command again. This
+        method waits as long for that restart, unless running tasks hold it up. If the restart fails, this method
+        replaces the worker. It logs a warning if the worker belongs to another installation of the tool.
 
         Args:
             command: the program and its arguments, such as ``[sys.executable, __file__, "work"]``. No shell is used.
@@ -364,7 +377,8 @@ class BlockingQueue:
                     "make it with start=False to leave them to a worker"
                 )
             try:
-                Launch(database, [os.fsdecode(word) for word in command], self.consumer).run()
+                words = [os.fsdecode(word) for word in command]
+                Launch(database, words, self.consumer, partial(self.get_tasks, status="running")).run()
             except OSError as error:
                 raise DurableQueueError(
                     f"the worker cannot be started: {error}; the tasks stay stored"

@@ -103,19 +103,6 @@ def _start_detached(start: Callable[..., subprocess.Popen[Any]]) -> subprocess.P
     return start(start_new_session=True)
 
 
-def installation_of(program: str, script: str) -> str:
-    """Name the copy of a tool that a command runs: the environment of its program, and its script.
-
-    A program outside a virtual environment counts by its own path, and so does a frozen tool. Its `sys.prefix` would
-    not do, because a one-file build has a new one at each start.
-    """
-    above = Path(program).parent.parent
-    environment = os.path.realpath(above if os.path.exists(above / "pyvenv.cfg") else program)  # noqa: PTH110 - never raises
-    if not script:
-        return environment
-    return f"{os.path.realpath(script) if Path(script).is_absolute() else script} in {environment}"
-
-
 def current_folder() -> str:
     """Return the current folder, or an empty text if it was deleted."""
     with suppress(OSError):
@@ -129,7 +116,7 @@ def with_safe_path(words: Sequence[str]) -> list[str]:
     Without that option, a ``random.py`` of the user would take the place of the standard module in the worker.
     """
     match _target_of(words):
-        case ["-m", module] if _is_own_python(words[0]) and not any(map(_is_current_folder, sys.path)):
+        case ["-m", module] if is_own_python(words[0]) and not any(map(_is_current_folder, sys.path)):
             package = module.partition(".")[0]
             # If the caller cannot import the package, the command means the one in the current folder.
             if package and (package in sys.modules or importlib.util.find_spec(package)):
@@ -137,7 +124,8 @@ def with_safe_path(words: Sequence[str]) -> list[str]:
     return list(words)
 
 
-def _is_own_python(word: str) -> bool:
+def is_own_python(word: str) -> bool:
+    """Whether a program belongs to the Python environment of this process."""
     program, own = Path(shutil.which(word) or word), Path(sys.executable or "")
     return program.parent == own.parent and not getattr(sys, "frozen", False)
 

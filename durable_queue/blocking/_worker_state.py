@@ -13,6 +13,7 @@ reads that number. If the number then grows, a worker will find those tasks.
 It also counts as a report, because the callers that are waiting came before the stop, and need no worker now.
 
 **The facts** of a worker are in its note in the consumer lock. Any other consumer has none.
+`_worker_record` has what a worker publishes about its files.
 
 Release 0.7.0 knows only the turn and the reports.
 """
@@ -22,10 +23,11 @@ from __future__ import annotations
 import math
 import os
 import struct
+from collections.abc import Mapping
 from contextlib import AbstractContextManager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import attrs
 
@@ -39,7 +41,7 @@ _STOP_REQUEST = struct.Struct("!d8s")
 
 
 class StopRequest(NamedTuple):
-    """A call of `stop_worker`."""
+    """A call of `stop_worker`, or of an `ensure_worker` that replaces the worker."""
 
     id: str
     grace: timedelta | None
@@ -49,14 +51,21 @@ class WorkerFacts(NamedTuple):
     """What a worker tells other processes about itself.
 
     Attributes:
-        program: the file that its command runs.
+        program: the file that its command runs, behind a wrapper such as ``nice``.
         script: the `WorkerCommand.script` of that command.
         last_stop: the id of the last stop request before its launch.
+        package: the file of the package that ``-m`` runs; empty if that is unknown.
     """
 
     program: str
     script: str
     last_stop: str
+    package: str
+
+    @classmethod
+    def from_json(cls, noted: Mapping[str, str]) -> Self:
+        """Read the facts of any release, which may have more or fewer of them."""
+        return cls(*(noted.get(name, "") for name in cls._fields))
 
 
 class WorkerState:
@@ -69,6 +78,13 @@ class WorkerState:
     def turn(self) -> LockFile:
         """Return the lock for starting a worker, not yet acquired."""
         return LockFile(f"{self._path}.lock", str(self._database))
+
+    def is_turn_taken(self) -> bool:
+        """Whether a caller is starting a worker, or a worker is restarting."""
+        turn = self.turn()
+        if is_free := turn.try_acquire():
+            turn.release()
+        return not is_free
 
     def reports(self) -> int:
         """Return the number of reports so far."""
@@ -117,8 +133,7 @@ class WorkerState:
         holder, noted = FileConsumerLock(str(self._database)).read_holder_and_facts()
         if noted is None:
             return holder, None
-        # The worker may be another release, with more or fewer facts.
-        facts = WorkerFacts(*(noted.get(name, "") for name in WorkerFacts._fields))
+        facts = WorkerFacts.from_json(noted)
         if self.is_dismissed(facts):
             holder = attrs.evolve(holder, is_stopping=True)
         return holder, facts

@@ -6,10 +6,13 @@ import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.blocking.tools import Rig
+from tests.docs.quiet import python_path
 from tests.engine.several_processes.conftest import clock as clock
 from tests.engine.several_processes.conftest import file as file
 from tests.helpers.support import ThirteenMethodStorage, Work
 from tests.helpers.threads import new_threads
+from tests.helpers.waiting import DEADLINE
 
 
 @pytest.fixture(params=["memory", "sqlite", "thirteen"])
@@ -41,6 +44,20 @@ def make_queue(clock):
 @pytest.fixture
 def queue(make_queue):
     return make_queue()
+
+
+@pytest.fixture
+def tool(make_queue, tmp_path, monkeypatch):
+    """A command-line tool with a real background worker."""
+    monkeypatch.setenv("PYTHONPATH", python_path())
+    # A busy machine may start Python slowly.
+    monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", DEADLINE)
+    tool = Rig(tmp_path, make_queue)
+    tool.edit()
+    yield tool
+    for flag in tmp_path.glob("stay-*"):
+        flag.unlink()
+    tool.queue.stop_worker(grace=0)
 
 
 async def running_loop():

@@ -7,76 +7,21 @@ import subprocess
 import sys
 import zipapp
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
 from durable_queue import MemoryQueueStorage, QueueInUseError, QueueStateError, task
-from tests.blocking.tools import Tool, job
+from durable_queue.blocking._worker_record import Mark, RecordFile
+from tests.blocking.tools import TIME, job
 from tests.docs.quiet import python_path
 from tests.helpers.earlier_releases import packages_of
-from tests.helpers.platforms import needs_symlinks, not_on_windows, removes_open_files
+from tests.helpers.platforms import not_on_windows, removes_open_files
 from tests.helpers.support import Work
 from tests.helpers.waiting import DEADLINE, until
 
 pytestmark = pytest.mark.slow
 
-TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d "
-NEVER_RESTS = "_background.REST_SECONDS = _background.MAX_REST_WAIT_SECONDS = float('inf')"
-
-
-class Rig(Tool):
-    """The tool, and a queue of the test on its file."""
-
-    def __init__(self, folder, make_queue):
-        super().__init__(folder)
-        self.queue = make_queue(self.database, tasks=[job], clock=None, start=False)
-
-    def add(self, name, then="", **options):
-        task_id = self.queue.enqueue(job.bind(name, then), **options)
-        self.queue.ensure_worker(self.command)
-        return task_id
-
-    def run(self, name, then=""):
-        """Add a task, and return its run once it has completed."""
-        assert self.status_after(self.add(name, then)) == "completed"
-        [run] = [one for one in self.runs() if one.name == name]
-        return run
-
-    def begin(self, name, then=""):
-        """Add a task that runs until `end`, and return its id once it has begun."""
-        (self.folder / f"stay-{name}").touch()
-        task_id = self.add(name, then)
-        until(lambda: name in [one.name for one in self.runs()])
-        return task_id
-
-    def end(self, name):
-        (self.folder / f"stay-{name}").unlink()
-
-    def stay(self):
-        """Start a worker that stays without a running task, and return a run of it."""
-        self.queue.enqueue(job.bind("never"), delay=3600)
-        return self.run("first")
-
-    def status_after(self, task_id):
-        # `wait` would give up if several slow starts in a row leave the queue without a consumer.
-        return until(lambda: self.queue.get_task(task_id).status, lambda status: status.is_terminal)
-
-    def wait_until_stopping(self):
-        until(lambda: (holder := self.queue.consumer()) and holder.is_stopping)
-
-
-@pytest.fixture
-def tool(make_queue, tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", python_path())
-    # A busy machine may start Python slowly.
-    monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", DEADLINE)
-    tool = Rig(tmp_path, make_queue)
-    tool.edit()
-    yield tool
-    for flag in tmp_path.glob("stay-*"):
-        flag.unlink()
-    tool.queue.stop_worker(grace=0)
+NEVER_RESTS = "_restart.REST_SECONDS = _restart.MAX_REST_WAIT_SECONDS = float('inf')"
 
 
 def test_after_an_edit_new_tasks_wait_for_the_running_ones_and_get_the_new_code(tool, caplog):
@@ -132,39 +77,9 @@ def test_a_task_that_writes_a_module_in_each_process_causes_at_most_three_restar
     assert len({tool.run(str(number), once).pid for number in range(6)}) <= 4
 
 
-def test_the_old_code_goes_on_while_the_new_does_not_start(tool):
-    """S13.21: the cure is in a module that the old code has not loaded."""
-    first = tool.stay()
-    (helper := tool.folder / "helper.py").write_text("a syntax error")
-    tool.edit("import helper")
-    assert tool.run("broken") == ("broken", 1, first.pid)
-    assert re.search(f"(?s)SyntaxError.*\n{TIME}the worker goes on with the old code.* status 1 ", tool.log())
-    helper.write_text("")
-    assert tool.run("mended").version == 2
-
-
-def test_the_old_code_finishes_its_backlog_without_further_tries(tool):
-    """S13.21: each try waits for the running tasks."""
-    running = tool.begin("running")
-    backlog = tool.queue.enqueue_all([job.bind(str(number)) for number in range(5)], depends_on=[running])
-    tool.script.unlink()
-    tool.end("running")
-    assert [tool.status_after(one) for one in backlog] == ["completed"] * 5
-    assert tool.log().count("goes on with the old code") == 1
-
-
-def test_a_command_that_writes_a_module_and_then_fails_is_given_up(tool):
-    """S13.21."""
-    (tool.folder / "generated.py").touch()
-    tool.edit("import generated")
-    tool.stay()
-    tool.edit("(HERE / 'generated.py').write_text('')\nsys.exit(1)")
-    assert tool.run("second").version == 2
-
-
 def test_a_worker_makes_way_for_a_successor_that_waits_for_its_end(tool):
     """S13.21: as under a lock of the tool's own."""
-    tool.edit("_background.MAX_START_SECONDS = 0\nimport atexit; atexit.register((HERE / 'ended').touch)")
+    tool.edit("_restart.MAX_START_SECONDS = 0\nimport atexit; atexit.register((HERE / 'ended').touch)")
     tool.stay()
     tool.edit("while not (HERE / 'ended').exists(): time.sleep(0.01)")
     assert tool.run("second").version == 3
@@ -265,15 +180,18 @@ def test_an_add_during_a_stop_gets_a_new_worker(tool, make_queue):
     until(lambda: len({run.pid for run in tool.runs()}) == 2)
 
 
-def test_stop_worker_ends_a_worker_between_its_stop_and_its_restart(tool):
-    """S13.21, S13.22: an add does not wait for the files to rest, and starts no worker on a half upgrade."""
+def test_stop_worker_ends_a_worker_between_its_stop_and_its_restart(tool, make_queue):
+    """S13.21, S13.22, S13.27: an add that waits for that restart starts no worker, not even after the stop."""
     tool.edit(NEVER_RESTS)
     tool.stay()
     tool.edit()
-    tool.add("new")
+    tool.queue.enqueue(job.bind("new"))
     until(lambda: tool.queue.consumer() is None)
-    tool.add("newer")
-    assert tool.queue.stop_worker() is True
+    with ThreadPoolExecutor() as pool:
+        adding = pool.submit(make_queue(tool.database).ensure_worker, tool.command)
+        until(lambda: Mark.ASKED in RecordFile(tool.database).read().marks)
+        assert tool.queue.stop_worker() is True
+        adding.result(DEADLINE)
     assert (tool.queue.consumer(), len(tool.runs()), tool.queue.stop_worker()) == (None, 1, False)
 
 
@@ -302,7 +220,7 @@ def test_another_kind_of_worker_keeps_its_code_and_is_named(tool, kind, monkeypa
             pool.submit(subprocess.run, tool.command, check=True)
             until(tool.queue.consumer)
         else:
-            tool.script.write_text(re.sub(".*_background.*", "", source))
+            tool.script.write_text(re.sub(".*(_background|_restart).*", "", source))
             monkeypatch.setenv("PYTHONPATH", str(packages_of("dd2b4bf5")))
         try:
             first = tool.run("first")
@@ -387,20 +305,3 @@ def test_a_worker_under_m_runs_no_file_of_the_users_folder(tool, monkeypatch):
     monkeypatch.setattr(sys, "path", [*filter(os.path.isabs, sys.path), str(tool.folder)])
     tool.command = [sys.executable, "-m", "tool", "work"]
     tool.run("first", "import random")
-
-
-@needs_symlinks
-def test_a_worker_of_another_environment_or_script_gets_a_warning(tool, caplog):
-    """S13.25: only the first command is ever started."""
-    tool.stay()
-    (other := tool.folder / "other").mkdir()
-    (other / "pyvenv.cfg").touch()
-    tool.queue.ensure_worker([Path(sys.executable).with_name("python3"), tool.script, "work"])
-    assert caplog.messages == []
-    tool.queue.ensure_worker([other / "bin" / "python", tool.script, "work"])
-    tool.queue.ensure_worker([sys.executable, "-u", other / "tool.py", "work"])
-    tool.queue.ensure_worker([sys.executable, "-m", "packaged", "work"])
-    pattern = rf"another installation, {tool.script} in .* that of (\S+) in (.*); call stop_worker"
-    named = [re.search(pattern, message).groups() for message in caplog.messages]
-    assert named[0] == (str(tool.script), str(other))
-    assert [script for script, _ in named[1:]] == [str(other / "tool.py"), "packaged"]

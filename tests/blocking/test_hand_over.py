@@ -3,7 +3,6 @@
 A launched worker reports at once, as if its process had begun, and does its work after its predecessor has returned.
 """
 
-import asyncio
 import itertools
 import os
 import threading
@@ -13,7 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from durable_queue import BlockingQueue
-from durable_queue.blocking import _background
+from durable_queue.blocking import _background, _launcher, _restart
 from durable_queue.blocking._background import BackgroundWorker
 from durable_queue.blocking._launcher import Launch
 from durable_queue.blocking._loaded_files import LoadedFiles
@@ -38,7 +37,7 @@ class Story:
         self.runs, self.calls, self.launched = [], [], []
         self._pool, self._patch, self._starts = pool, patch, starts
         self._caller = threading.local()
-        self._worker_thread = None
+        self._worker_thread, self._is_working = None, False
         self.edit()
         self.tool = self._queue(SqliteQueueStorage(self.file, synchronous="NORMAL"))
         patch.setattr(WorkerCommand, "start", lambda command, variables, output: self._launch(command))
@@ -47,6 +46,8 @@ class Story:
         # A caller that has come this far can do no more until the worker goes on.
         patch.setattr(Launch, "_pause", self._settling(ORIGINALS["_pause"]))
         patch.setattr(WorkerState, "request_stop", self._settling(ORIGINALS["request_stop"]))
+        # All workers of a story share this process, which never exits.
+        patch.setattr(_launcher, "is_alive", lambda pid: self._is_working)
 
     def edit(self):
         with self.program.open("a") as file:
@@ -81,8 +82,9 @@ class Story:
 
             self._patch.setattr(_background, "background_worker", lambda database, duty=duty: duty)
             with self._queue(Counted(self.file, synchronous="NORMAL"), handler) as queue:
+                self._is_working = True
                 queue.work_until_done()
-            self.countdown = -1
+            self.countdown, self._is_working = -1, False
             for call in self.calls:
                 call.result(DEADLINE)
 
@@ -140,7 +142,7 @@ ORIGINALS = {**vars(WorkerState), **vars(Launch)}
 @pytest.fixture
 def make_story(tmp_path, monkeypatch):
     for name in ("REST_SECONDS", "LOCK_POLL_SECONDS"):
-        monkeypatch.setattr(_background, name, 0.002)
+        monkeypatch.setattr(_restart, name, 0.002)
     monkeypatch.setattr("durable_queue.blocking._launcher._SUCCESSOR_SECONDS", 0)
     monkeypatch.setattr("durable_queue.blocking._launcher._POLL_SECONDS", 0.002)
     monkeypatch.setattr("durable_queue.blocking._launcher.PATIENCE", DEADLINE)
@@ -198,6 +200,7 @@ def test_an_add_is_not_stranded_if_the_restart_fails(make_story):
     """S13.20, S13.21."""
     for story in each_moment(make_story, Story.add, starts=False):
         assert (len(story.runs), story.tool.counts()["completed"]) == (3, 3)
+        assert all(added <= ran for added, ran in story.runs)
 
 
 def test_no_task_begins_after_a_stop(make_story):
@@ -219,7 +222,7 @@ def test_an_outdated_worker_stays_outdated_through_a_stop_of_its_queue(make_stor
     story.add()
     [(duty, _)] = story.launched
     story.edit()
-    assert [asyncio.run(duty.must_leave(None, [])) for _ in range(2)] == [True, True]
+    assert [duty.must_leave() for _ in range(2)] == [True, True]
 
 
 def test_a_worker_that_is_not_outdated_sees_a_stop_before_its_next_claim(make_story, monkeypatch):

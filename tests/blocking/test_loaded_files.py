@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from durable_queue.blocking._installation import installation_of
 from durable_queue.blocking._loaded_files import LoadedFiles
-from durable_queue.blocking._worker_command import installation_of, with_safe_path
+from durable_queue.blocking._worker_command import with_safe_path
 from tests.helpers.platforms import needs_symlinks
 
 LONG_AGO = 1_000_000_000
@@ -23,6 +24,10 @@ def load(tmp_path, monkeypatch):
     modules = {}
     of_worker = types.SimpleNamespace(modules=modules, executable=str(tmp_path / "python"))
     monkeypatch.setattr("durable_queue.blocking._loaded_files.sys", of_worker)
+    # The test's own folder lies in the real one.
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "temporary"))
+    (tmp_path / "python").touch()
+    os.utime(tmp_path / "python", (LONG_AGO, LONG_AGO))
 
     def load(name, path, at=LONG_AGO):
         (file := tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
@@ -37,7 +42,7 @@ def load(tmp_path, monkeypatch):
 
 
 def watch(since=LONG_AGO + 1):
-    return LoadedFiles(Path("/no/such/program"), since)
+    return LoadedFiles(["/no/such/program"], since or LONG_AGO + 1, has_suspects=since is not None)
 
 
 def has_changed(files):
@@ -84,6 +89,66 @@ def test_one_file_stands_for_an_installed_package(load):
     for file in first:
         file.unlink()
         assert has_changed(files)
+
+
+def test_the_record_of_a_loaded_package_is_watched_and_never_missing(load, tmp_path):
+    """S13.21: an upgrade gives the RECORD another folder, and uv may keep each file that the worker has seen."""
+    records = {}
+    for name in ("one", "unused"):
+        (folder := tmp_path / "site-packages" / f"Dist_{name}-1.0.dist-info").mkdir(parents=True)
+        (records.setdefault(name, folder / "RECORD")).write_text(f"bin/x,,\n{name}/__init__.py,sha256=a,3\n")
+        os.utime(records[name], (LONG_AGO, LONG_AGO))
+    first, files = load("one", "site-packages/one/__init__.py"), watch()
+    records["unused"].unlink()
+    assert not has_changed(files)
+    records["one"].unlink()
+    assert (has_changed(files), files.are_missing) == (True, False)
+    first.rename(away := tmp_path / "away")
+    assert (has_changed(files), files.are_missing) == (True, True)
+    away.rename(first)
+    assert (has_changed(files), files.are_missing) == (True, False)
+
+
+def test_a_script_that_is_gone_before_the_first_look_is_missing(load):
+    """S13.21."""
+    load("__main__", "tool.py").unlink()
+    files = watch()
+    assert (files.has_certain_change, files.are_missing) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("script", "module", "written_at", "is_watched"),
+    [
+        ("tool/main.py", "temporary/abc/made.py", LONG_AGO + 2, False),
+        ("main.py", "temporary/abc/made.py", LONG_AGO + 2, False),
+        ("temporary/main.py", "temporary/abc/made.py", LONG_AGO + 2, False),
+        ("temporary/tool/main.py", "temporary/abc/made.py", LONG_AGO + 2, False),
+        ("tool/main.py", "temporary/abc/older.py", LONG_AGO, True),
+        ("tool/main.py", "elsewhere/made.py", LONG_AGO + 2, True),
+        ("temporary/main.py", "temporary/part.py", LONG_AGO + 2, True),
+        ("temporary/tool/main.py", "temporary/tool/package/part.py", LONG_AGO + 2, True),
+    ],
+)
+def test_a_module_that_was_generated_in_the_temporary_folder_is_not_watched(
+    load, script, module, written_at, is_watched
+):
+    """S13.21: on Windows, that folder lies inside the user's own."""
+    load("__main__", script)
+    file, files = load("module", module, written_at), watch()
+    file.unlink()
+    assert (has_changed(files), files.changes > 0) == (is_watched, is_watched)
+
+
+def test_a_change_is_dated_by_the_last_look_that_found_none(load):
+    """S13.21: the new file has an old time."""
+    file, files = load("tool", "tool.py"), watch()
+    before = time.time()
+    files.look()
+    unchanged_at = files.unchanged_at
+    replace_with_same_size_and_time(file)
+    files.look()
+    files.look()
+    assert before - 0.001 <= files.unchanged_at == unchanged_at
 
 
 def test_another_package_counts_only_for_a_worker_that_restarts(load, tmp_path):

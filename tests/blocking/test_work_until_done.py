@@ -1,5 +1,6 @@
 """`work_until_done`: what a worker stays for, and that its exit strands no task."""
 
+import asyncio
 import itertools
 import signal
 import sys
@@ -389,3 +390,38 @@ def test_an_outdated_worker_keeps_a_schedule_whose_run_expires(make_queue, file,
     queue.enqueue_all([Work(2), Work(3)])
     queue.work_until_done()
     assert (queue.get_task(first.task_id).status, len(queue.schedules())) == ("cancelled", 1)
+
+
+def test_when_done_is_called_after_the_last_task_and_may_use_the_queue(make_queue, file):
+    """S13.19."""
+    queue, seen = make_queue(file), []
+    queue.enqueue(Work(2), depends_on=[queue.enqueue(Work(1))])
+    queue.hold(queue.enqueue(Work(3)))
+
+    def report():
+        seen.append((queue.counts()["completed"], queue.run_state, threading.current_thread()))
+        return "ignored"
+
+    assert queue.work_until_done(when_done=report) is None
+    assert seen == [(2, RunState.IDLE, threading.current_thread())]
+    with pytest.raises(ZeroDivisionError):
+        queue.work_until_done(when_done=lambda: 1 / 0)
+
+
+def test_when_done_is_not_called_after_a_stop_or_beside_another_consumer(make_queue, file, in_thread):
+    """S13.19."""
+    queue, calls = make_queue(file), []
+    queue.enqueue(Work(1), delay=3600)
+    working = in_thread(queue.work_until_done, when_done=lambda: calls.append("stopped"))
+    until(lambda: queue.run_state is RunState.RUNNING)
+    make_queue(file).work_until_done(when_done=lambda: calls.append("beside"))
+    queue.stop()
+    working.result(DEADLINE)
+    assert calls == []
+
+
+@pytest.mark.parametrize("wrong", ["a result", asyncio.sleep])
+def test_when_done_must_be_a_plain_function(make_queue, file, wrong):
+    """S13.19."""
+    with pytest.raises(TypeError, match="when_done must be a plain function"):
+        make_queue(file).work_until_done(when_done=wrong)

@@ -9,6 +9,9 @@ from durable_queue import task
 from durable_queue._engine.lifecycle.until_done import Duty
 from tests.helpers.waiting import until
 
+TIME = r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d "
+"""How a line of the worker's log begins."""
+
 SOURCE = """
 import os, subprocess, sys, time
 from pathlib import Path
@@ -17,7 +20,8 @@ from durable_queue.blocking import _background
 
 HERE = Path(__file__).parent
 VERSION, OPTIONS, TASKS = {version}, {{}}, []
-_background.REST_SECONDS = 0.05
+_restart = sys.modules.get("durable_queue.blocking._restart", _background)  # 0.8.0 has only one module
+_restart.REST_SECONDS = 0.05
 
 @task(type="job")
 def job(name: str, then: str = "") -> None:
@@ -88,10 +92,62 @@ class Tool:
         return (self.folder / "queue.db.log").read_text()
 
 
+class Rig(Tool):
+    """The tool, and a queue of the test on its file."""
+
+    def __init__(self, folder, make_queue):
+        super().__init__(folder)
+        self.queue = make_queue(self.database, tasks=[job], clock=None, start=False)
+
+    def add(self, name, then="", **options):
+        task_id = self.queue.enqueue(job.bind(name, then), **options)
+        self.queue.ensure_worker(self.command)
+        return task_id
+
+    def run(self, name, then=""):
+        """Add a task, and return its run once it has completed."""
+        assert self.status_after(self.add(name, then)) == "completed"
+        [run] = [one for one in self.runs() if one.name == name]
+        return run
+
+    def begin(self, name, then=""):
+        """Add a task that runs until `end`, and return its id once it has begun."""
+        (self.folder / f"stay-{name}").touch()
+        task_id = self.add(name, then)
+        until(lambda: name in [one.name for one in self.runs()])
+        return task_id
+
+    def add_held(self, call, **options):
+        """Store a held task. No worker may be running."""
+        task_id = self.queue.enqueue(call, **options)
+        self.queue.hold(task_id)
+        return task_id
+
+    def hold_up(self):
+        """Store a task that runs until ``end("running")``, and start no worker."""
+        (self.folder / "stay-running").touch()
+        return self.queue.enqueue(job.bind("running"))
+
+    def end(self, name):
+        (self.folder / f"stay-{name}").unlink()
+
+    def stay(self):
+        """Start a worker that stays without a running task, and return a run of it."""
+        self.queue.enqueue(job.bind("never"), delay=3600)
+        return self.run("first")
+
+    def status_after(self, task_id):
+        # `wait` would give up if several slow starts in a row leave the queue without a consumer.
+        return until(lambda: self.queue.get_task(task_id).status, lambda status: status.is_terminal)
+
+    def wait_until_stopping(self):
+        until(lambda: (holder := self.queue.consumer()) and holder.is_stopping)
+
+
 class OutdatedOnRequest(Duty):
     """Makes `work_until_done` in this process hand over to nobody, once `is_outdated` is set."""
 
-    is_outdated = has_ended = False
+    is_outdated = has_ended = has_failed_restart = False
     on_duty = nullcontext
 
     def __init__(self, monkeypatch):
@@ -103,10 +159,19 @@ class OutdatedOnRequest(Duty):
     def as_seen(self, holder):
         return holder
 
-    async def obey(self, stop):
+    def note_lock(self):
+        pass
+
+    def note_spawned(self, task_ids):
+        pass
+
+    def is_newer(self, task):
+        return False
+
+    async def obey(self, stop, veto):
         await asyncio.Future()
 
-    async def must_leave(self, storage, task_ids):
+    def must_leave(self):
         return self.is_outdated
 
     async def hand_over(self, running, stop, is_stopped):

@@ -11,48 +11,55 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
-from functools import partial
 
 from durable_queue._core.scheduling import GROUP, next_runs
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
 from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle
 from durable_queue._engine.lifecycle.standstill import watching
+from durable_queue._engine.loop.code_guard import CodeGuard
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.methods.waits import Waits
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue._states import Consumer, RunState
 from durable_queue.errors import StorageError
-from durable_queue.storage import QueueStorage, pages
+from durable_queue.storage import pages
 from durable_queue.storage._ordering import can_be_claimed
 from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
 
 
-class Duty(ABC):
+class Duty(CodeGuard):
     """What a background worker has to do besides its tasks."""
 
     @property
     @abstractmethod
     def has_ended(self) -> bool:
-        """Whether the worker was told to stop, or has handed over. That is final."""
+        """Whether the worker was told to stop, has handed over or has given up. That is final."""
 
     @abstractmethod
     def as_seen(self, holder: Consumer | None) -> Consumer | None:
         """Return the holder of the consumer lock as it is now, and as stopping if it was told to stop."""
 
     @abstractmethod
-    async def obey(self, stop: Callable[[timedelta | None], Awaitable[object]]) -> None:
-        """Call `stop` with the grace of each stop request, until this is cancelled."""
+    def note_lock(self) -> None:
+        """Take note that the worker has taken the consumer lock."""
 
     @abstractmethod
-    async def must_leave(self, storage: QueueStorage, task_ids: Collection[str]) -> bool:
-        """Whether the worker has to leave the tasks that it has just read, and all others, to a successor."""
+    async def obey(
+        self, stop: Callable[[timedelta | None], Awaitable[object]], veto: Callable[[], None]
+    ) -> None:
+        """Follow the requests of other processes, until this is cancelled.
+
+        Args:
+            stop: called with the grace of each stop request.
+            veto: called if the worker has to hand over now, and not only at its next claim.
+        """
 
     @abstractmethod
     async def hand_over(
@@ -89,28 +96,35 @@ class UntilDone:
         self._awaited: StoredTask | None = None
         self._looked_at: tuple[int, int] | None = None
         self._waiting_ids: set[str] = set()
-        self._has_named_gate = False
+        self._has_named_gate = self._has_passed_over = False
 
-    async def run(self, report: Callable[[], None]) -> None:
+    async def run(self, report: Callable[[], None]) -> bool:
         """Work until nothing is left, another consumer runs, or somebody else stops the queue.
 
         Args:
             report: called each time that the worker has taken the lock, and while it waits for a stopping holder.
+
+        Returns:
+            Whether all work is done.
         """
         # A task's `sys.exit()` would end this worker and each of its successors, where nobody sees it.
         self._parts.status.set_survives_exits(survives=True)
         if self._duty is None:
-            await self._run(report)
-            return
-        obeying = asyncio.Task(self._duty.obey(self._lifecycle.stop), name="durable_queue stop requests")
+            return await self._run(report)
+        obeying = asyncio.Task(
+            self._duty.obey(self._lifecycle.stop, self._worker.claimer.veto),
+            name="durable_queue stop requests",
+        )
         try:
-            await self._run(report)
+            return await self._run(report)
         finally:
             obeying.cancel()
-            self._worker.claimer.set_veto(None)
+            self._worker.claimer.set_guard(None)
 
-    async def _run(self, report: Callable[[], None]) -> None:
+    async def _run(self, report: Callable[[], None]) -> bool:
         while await self._start(report):
+            if self._duty:
+                self._duty.note_lock()
             report()
             await self._waits.paced(self._work())
             if self._duty and self._worker.claimer.is_vetoed and not self._is_stopped_by_others:
@@ -118,10 +132,11 @@ class UntilDone:
                 await self._duty.hand_over(running, self._stop, lambda: self._is_stopped_by_others)
             await self._stop()
             if self._is_stopped_by_others:
-                return
+                return False
             if not (await self._find_work() or await self._has_new_waiting()):
                 await self._warn_of_schedules()
-                return
+                return not self._has_passed_over
+        return False
 
     @property
     def _is_stopped_by_others(self) -> bool:
@@ -139,7 +154,7 @@ class UntilDone:
         if status.state is RunState.STANDBY:
             await self._stop()
         if self._duty:
-            self._worker.claimer.set_veto(partial(self._duty.must_leave, self._parts.storage))
+            self._worker.claimer.set_guard(self._duty)
             if status.is_started:
                 # The program has started the queue itself, when nothing showed that it is a background worker.
                 await self._parts.outages.publish()
@@ -212,14 +227,18 @@ class UntilDone:
         storage, gated = self._parts.storage, None
         # The last answer usually still holds, which saves a search past many held tasks.
         last = self._awaited and await storage.get(self._awaited.id)
-        if last and self._is_work(last) and not self._gate_to_name(last):
+        if last and self._is_work(last) and not (self._passes_over(last) or self._gate_to_name(last)):
             return last
+        self._has_passed_over = False
         for status in (TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED, TaskStatus.PENDING):
             async for page in pages(storage, status):
                 for task in filter(self._is_work, page):
-                    if not self._gate_to_name(task):
+                    if self._passes_over(task):
+                        self._has_passed_over = True
+                    elif self._gate_to_name(task):
+                        gated = task
+                    else:
                         return task
-                    gated = task
         if gated is not None:
             logger.warning(
                 "the worker stays only for tasks behind the closed ManualGate %r; open the gate in this process, "
@@ -235,6 +254,9 @@ class UntilDone:
         is_future_run = task.schedule is not None and (task.next_attempt_at or now) > now
         is_left = is_future_run and not self._schedules
         return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_left)
+
+    def _passes_over(self, task: StoredTask) -> bool:
+        return self._duty is not None and self._duty.passes_over(task)
 
     async def _warn_of_schedules(self) -> None:
         """Say which schedules nobody will run. Whoever has started a worker by hand can see that it has ended."""

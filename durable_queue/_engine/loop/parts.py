@@ -15,6 +15,7 @@ from durable_queue._engine.attempts.progress import ProgressBoard
 from durable_queue._engine.attempts.runner import Runners
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Writer
+from durable_queue._engine.loop.code_guard import CodeGuard
 from durable_queue._engine.loop.expired_runs import ExpiredRuns
 from durable_queue._engine.loop.failed_writes import FailedWrites
 from durable_queue._engine.loop.handoffs import HandOffs
@@ -44,6 +45,7 @@ class Parts(ABC):
         "expired_runs",
         "failed",
         "faults",
+        "guard",
         "hand_offs",
         "hooks",
         "housekeeping",
@@ -81,6 +83,8 @@ class Parts(ABC):
         self.lock, self.arrivals, self.batching = client.lock, client.arrivals, client.batching
         self.drafter, self.encrypting = client.drafter, client.encrypting
         self._wake = writer.wake
+        # Only a background worker has one; see `Claimer.set_guard`.
+        self.guard: CodeGuard | None = None
 
         # Kept separate from the worker's faults, because a success of the worker says nothing about a purge.
         self.purge_faults = Faults(clock, faults.delay, notifier, client.hooks, client.pacer)
@@ -161,6 +165,10 @@ class Parts(ABC):
         """Have this many slots from now on; safe to call from any thread."""
         self.ready.cache.resize(count)
         self.slots.fix_count(count)
+
+    def share_guard(self, guard: CodeGuard | None) -> None:
+        """Show the guard of the claims to the explanations too."""
+        self.guard = guard
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
 
+_NEWER_THAN_WORKER = "the tool has changed, and the worker could not restart with the new code"
+
 
 @attrs.define(repr=False, eq=False)
 class Explain(Query[Explanation]):
@@ -148,11 +150,18 @@ def _with_consumer(idle: Situation, parts: Parts) -> Situation:
         found = limits.obstacles(parts.ready.keyed.known(task))
         return [_reason(obstacle, idle.now, parts) for obstacle in found]
 
+    def failure_if_parked(task: StoredTask) -> TaskFailure | None:
+        if parts.guard is not None and parts.guard.passes_over(task):
+            return parked_failure(task, _NEWER_THAN_WORKER, at=idle.now)
+        return idle.parked_failure(task)
+
     return attrs.evolve(
         idle,
         slots=slots.count,
         free_slots=slots.count - parts.failed.slots_used,
         running=slots.attempts.keys(),
+        is_outdated=parts.guard is not None and parts.guard.is_outdated,
+        parked_failure=failure_if_parked,
         overdue={one.task.id for one in slots.running if one.is_overdue},
         overdue_slots=slots.used(
             [one for one in slots.attempts.values() if not (one.is_overdue and one.is_running)]

@@ -238,6 +238,7 @@ class Oracle:
         self.items: dict[str, Item] = {}
         self.events: list[tuple[str, str]] = []
         self.is_paused = self.sees_first_line = False
+        self.left_to_successor: set[str] = set()
         self.is_gate_open = True
         self.elapsed = timedelta(0)
         self.pauses: dict[tuple[str, str | None], timedelta] = {}
@@ -1412,6 +1413,7 @@ class Oracle:
             and (item.due is None or item.due <= self.now)
             and not item.held
             and item.id not in without
+            and item.id not in self.left_to_successor
             and item.id not in self._held_back()
             and self._is_within_limits(item.node)
             and self._end_of_pause(item.node) <= self.now

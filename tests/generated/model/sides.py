@@ -26,6 +26,7 @@ from durable_queue import (
     StoredTask,
     TaskContext,
 )
+from durable_queue._engine.loop.code_guard import CodeGuard
 from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
 from durable_queue.storage import WriteConflictError
@@ -63,6 +64,27 @@ class Clock(FakeQueueClock):
         polls, self._polls = self._polls, []
         for poll in polls:
             poll.fire()
+
+
+@attrs.define
+class Outdated(CodeGuard):
+    """The guard of a worker that has to leave; or with some `newer` ids, of one whose restart has failed."""
+
+    newer: set[str] | None = None
+    is_outdated = True
+
+    @property
+    def has_failed_restart(self):
+        return self.newer is not None
+
+    def must_leave(self):
+        return self.newer is None
+
+    def is_newer(self, task):
+        return task.id in self.newer
+
+    def note_spawned(self, task_ids):
+        pass
 
 
 @attrs.define
@@ -277,12 +299,14 @@ class Side:
 
     async def become_outdated(self) -> None:
         """S13.21: have the queue take back the next claim, and make no other until it has stopped."""
-
-        async def veto(task_ids: object) -> bool:
-            return True
-
-        engine_of(self.queue).consumer.worker.claimer.set_veto(veto)
+        engine_of(self.queue).consumer.worker.claimer.set_guard(Outdated())
         self.oracle.is_paused = self._is_outdated = True
+
+    async def fail_restart(self) -> None:
+        """S13.21: have the queue pass over every second task that has not started, until it has stopped."""
+        unstarted = [one.id for one in self.oracle.items.values() if not (one.has_started or one.is_run)]
+        self.oracle.left_to_successor = set(sorted(unstarted)[::2])
+        engine_of(self.queue).consumer.worker.claimer.set_guard(Outdated(self.oracle.left_to_successor))
 
     async def start_again(self) -> None:
         """Stop and start the same queue."""
@@ -293,7 +317,8 @@ class Side:
         """S7.5: stop with no grace, and leave no standby to take over."""
         await self.close_standby()
         await self.queue.stop(grace=timedelta(0))
-        engine_of(self.queue).consumer.worker.claimer.set_veto(None)
+        engine_of(self.queue).consumer.worker.claimer.set_guard(None)
+        self.oracle.left_to_successor = set()
         self._is_outdated = False
         self.oracle.put_back()
         self.oracle.is_paused = True

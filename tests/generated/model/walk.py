@@ -728,6 +728,17 @@ class QueueWalk(RuleBasedStateMachine):
         )
         self._each(lambda side: side.restart(None, adds_key=False) if is_replaced else side.start_again())
 
+    @precondition(lambda self: self._running() and not self.sides["memory"].oracle.is_paused)
+    @rule(how=st.sampled_from(("return", "raise")), fault=faults)
+    def upgrade_to_broken_code(self, how: str, fault: Fault | None) -> None:
+        """S13.21: a worker that could not restart passes over the newer tasks, and leaves them as they are."""
+        self._in_turn(
+            lambda: self._each(lambda side: side.fail_restart()),
+            partial(self.finish_all, how=how, fault=fault),
+            partial(self.finish_all, how="return", fault=None),
+        )
+        self._each(lambda side: side.restart(None, adds_key=False))
+
     @rule(fault=faults)
     def crash(self, fault: Fault | None) -> None:
         """S7.1, S7.2: the process ends without a word, and another one goes on."""

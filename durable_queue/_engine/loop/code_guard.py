@@ -1,0 +1,38 @@
+"""What the engine asks a background worker, so that no new task runs under old code (S13.21)."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Collection
+
+from durable_queue.tasks import StoredTask
+
+
+class CodeGuard(ABC):
+    """Knows whether the code of this process is still the code on the disk."""
+
+    @property
+    @abstractmethod
+    def is_outdated(self) -> bool:
+        """Whether the files of this process are known to have changed."""
+
+    @property
+    @abstractmethod
+    def has_failed_restart(self) -> bool:
+        """Whether the new code has failed to start, so that the claims have to pass over the newer tasks."""
+
+    @abstractmethod
+    def must_leave(self) -> bool:
+        """Whether all claims have to end. This is asked after the reads of each search, and before its write."""
+
+    @abstractmethod
+    def is_newer(self, task: StoredTask) -> bool:
+        """Whether a caller may have enqueued or replaced a task since the files have changed."""
+
+    @abstractmethod
+    def note_spawned(self, task_ids: Collection[str]) -> None:
+        """Take note of tasks that this process stores with an outcome. Their records do not show that."""
+
+    def passes_over(self, task: StoredTask) -> bool:
+        """Whether a task has to wait for another worker, although this one goes on."""
+        return self.has_failed_restart and self.is_newer(task)
