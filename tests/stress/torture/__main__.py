@@ -209,10 +209,11 @@ def rotation_of_keys(stage: Stage) -> bool:
 
 
 def exits_of_workers(stage: Stage) -> bool:
-    """Aim 500 adds at the exit of a background worker, and 300 at its restart."""
+    """Aim 500 adds at the exit of a background worker, and 300 at its restart; delete and break its release."""
     python, seed = (sys.executable, "-m"), ("--seed", str(stage.seed))
     has_passed = stage.command(*python, "tests.stress.torture.worker", *seed)
-    return stage.command(*python, "tests.stress.torture.restarts", *seed) and has_passed
+    has_passed &= stage.command(*python, "tests.stress.torture.restarts", *seed)
+    return stage.command(*python, "tests.stress.torture.upgrades", *seed) and has_passed
 
 
 def simulations(stage: Stage) -> bool:

@@ -1,6 +1,6 @@
 """Aim adds at the restart of a background worker: none may be stranded, repeated or run by old code (S13.21).
 
-Each round edits the tool and adds a task, which makes the worker hand over. More adds follow at random moments of that
+Each round edits the tool and enqueues a task, which makes the worker hand over. Adds follow at random moments of that
 hand-over: in parallel, after another edit, or after a stop. No further command follows until all their tasks have run.
 """
 
@@ -32,11 +32,14 @@ class Rounds:
         self.versions, self.outcomes, self.names = {}, Counter(), count()
         self.restart_takes = 0.5
 
-    def add(self, queue, after=0.0):
-        time.sleep(after)
+    def store(self, queue):
         name = str(next(self.names))
         self.versions[name] = self.tool.version
-        task_id = queue.enqueue(job.bind(name))
+        return queue.enqueue(job.bind(name))
+
+    def add(self, queue, after=0.0):
+        time.sleep(after)
+        task_id = self.store(queue)
         queue.ensure_worker(self.tool.command)
         return task_id
 
@@ -44,7 +47,8 @@ class Rounds:
         """Play one round."""
         queue, kind, chance = self.queues[0], self.chance.choice(KINDS), self.chance
         self.tool.edit()
-        began, ids = time.monotonic(), [self.add(queue)]
+        # An add would return only after the hand-over.
+        began, ids = time.monotonic(), [self.store(queue)]
         if not chance.randrange(8):
             # The aim follows the speed of the machine.
             self.finish(ids)
