@@ -297,14 +297,14 @@ class BlockingQueue:
         `stop_on_signals`. It waits while another program has locked the storage.
 
         In a worker that `ensure_worker` has started, this also returns after `stop_worker`, and after an edit or an
-        upgrade of the tool. Tasks may then be left, so put the code that needs all results into `when_done`.
+        upgrade of the tool. Tasks may then be left, so put the code for the end of the work into `when_done`.
 
         Args:
             schedules: whether to stay for the future runs of schedules too. By default they are left, and a worker that
                 `ensure_worker` has started warns of that. False leaves them without a warning.
-            when_done: a function without arguments, which is called only if no task is left to wait for. It runs in
-                this thread, once the queue has stopped. It may use the queue, but a task that it enqueues waits for the
-                next worker.
+            when_done: a function without arguments, which is called only if no task is left to wait for. Tasks may
+                have failed, or be held or parked. The function runs in this thread once the queue has stopped, so a new
+                worker may begin meanwhile. It may use the queue, but a task that it enqueues waits for the next worker.
 
         Raises:
             QueueStateError: the call comes from a task of this queue.
@@ -351,8 +351,9 @@ class BlockingQueue:
         name of the database and ``.log``. This method waits until the worker has begun, for at most ten seconds.
 
         After an edit or an upgrade of the tool, the old worker begins no new task, and starts its command again. This
-        method waits as long for that restart, unless running tasks hold it up. If the restart fails, this method
-        replaces the worker. It logs a warning if the worker belongs to another installation of the tool.
+        method waits up to ten seconds for that restart, unless running tasks hold it up. If the restart fails, this
+        method replaces the worker, which can take as long again. It logs a warning if the worker belongs to another
+        installation of the tool.
 
         Args:
             command: the program and its arguments, such as ``[sys.executable, __file__, "work"]``. No shell is used.

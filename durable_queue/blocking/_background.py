@@ -26,15 +26,18 @@ from durable_queue._engine.lifecycle.until_done import Duty
 from durable_queue._states import Consumer
 from durable_queue.blocking._installation import own_facts
 from durable_queue.blocking._loaded_files import LoadedFiles
-from durable_queue.blocking._restart import MAX_NEEDLESS_RESTARTS, NO_TASK, Predecessor, Restart
+from durable_queue.blocking._restart import Predecessor, Restart
 from durable_queue.blocking._worker_command import WorkerCommand, current_folder
-from durable_queue.blocking._worker_log import WorkerLog
+from durable_queue.blocking._worker_log import NO_TASK, WorkerLog
 from durable_queue.blocking._worker_record import Mark, RecordFile, WorkerRecord
 from durable_queue.blocking._worker_state import WorkerState
 from durable_queue.errors import QueueStateError
-from durable_queue.tasks import StoredTask
+from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
+
+MAX_NEEDLESS_RESTARTS = 3
+"""How many restarts in a row may each cause the next. A tool may write a module anew in each process."""
 
 _STOP_POLL_SECONDS = 0.25
 
@@ -65,8 +68,8 @@ class BackgroundWorker(Duty, Predecessor):
         )
         # The `LoadedFiles.changes` with which the command is known not to start.
         self._tried_changes = 0
-        # How many files the record has; None until this worker has had the consumer lock.
-        self._published: int | None = None
+        # How many files the record has.
+        self._published = 0
         self._spawned: set[str] = set()
         self._has_ended = self._has_left = self._has_failed = self._has_warned_of_check = False
 
@@ -109,7 +112,7 @@ class BackgroundWorker(Duty, Predecessor):
         holder, _ = self._state.reread_holder(holder)
         return holder
 
-    async def obey(
+    async def watch(
         self, stop: Callable[[timedelta | None], Awaitable[object]], veto: Callable[[], None]
     ) -> None:
         last_stop, stops = self.command.last_stop, []
@@ -126,8 +129,12 @@ class BackgroundWorker(Duty, Predecessor):
                 veto()
 
     def _is_asked(self) -> bool:
+        return (record := self._own_record()) is not None and Mark.ASKED in record.marks
+
+    def _own_record(self) -> WorkerRecord | None:
+        """Return the record, unless it is that of another worker. This one may not have had the lock yet."""
         record = self._record_file.read()
-        return record is not None and record.id == self._id and Mark.ASKED in record.marks
+        return record if record is not None and record.id == self._id else None
 
     # The files
 
@@ -164,19 +171,22 @@ class BackgroundWorker(Duty, Predecessor):
             # A new record would erase the marks.
             return
         self._spawned.clear()
-        if self._published not in (None, len(self.files.first_stamps)):
+        if self._published != len(self.files.first_stamps) and self._own_record() is not None:
             self._publish()
 
     def note_spawned(self, task_ids: Collection[str]) -> None:
         self._spawned.update(task_ids)
 
     def is_newer(self, task: StoredTask) -> bool:
-        is_ours = task.parent_id is not None or task.schedule is not None or task.id in self._spawned
-        if was_claimed(task) or (is_ours and not task.is_replacing):
-            return False
-        # A call with `replace=True` gives its arguments to an older record.
-        stored_at = task.updated_at if task.is_replacing else task.created_at
-        return stored_at.timestamp() >= self.files.unchanged_at
+        is_before_attempt = task.attempts == 0 and task.status is not TaskStatus.RETRY_SCHEDULED
+        if is_before_attempt and (task.is_replacing or task.attempts_reset):
+            # A caller has replaced or retried an older record. No field dates that call, so any later change counts.
+            return task.updated_at.timestamp() >= self.files.unchanged_at
+        is_from_queue = task.parent_id is not None or task.schedule is not None or task.id in self._spawned
+        return (
+            not (is_from_queue or was_claimed(task))
+            and task.created_at.timestamp() >= self.files.unchanged_at
+        )
 
     # The restart
 

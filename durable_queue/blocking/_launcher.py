@@ -1,11 +1,7 @@
 """The caller's side of a background worker: `ensure_worker` starts one (S13.20), and `stop_worker` ends it (S13.22).
 
 `_worker_state` explains the turn, the reports and the stop requests, by which callers and workers agree.
-
-A caller first compares the files of the latest worker, because an outdated worker will not run its tasks (S13.27).
-It waits for the restart of such a worker, unless running tasks hold that up. If the worker cannot restart, the caller
-dismisses it and starts its own command. A caller replaces no other worker, because the tasks would get another folder
-and other variables.
+`_outdated_worker` has what a caller does first, if the files of the worker have changed.
 """
 
 from __future__ import annotations
@@ -23,9 +19,15 @@ from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, 
 from durable_queue._states import Consumer
 from durable_queue._util.living import is_alive
 from durable_queue.blocking._installation import describe_installation, own_facts, runs_same_copy
+from durable_queue.blocking._outdated_worker import (
+    LONG_TASK_SECONDS,
+    SHORT_TASK_SECONDS,
+    Found,
+    OutdatedWorker,
+)
 from durable_queue.blocking._worker_command import WorkerCommand, current_folder, with_safe_path
-from durable_queue.blocking._worker_log import WorkerLog
-from durable_queue.blocking._worker_record import Mark, RecordFile, WorkerRecord
+from durable_queue.blocking._worker_log import NO_TASK, WorkerLog
+from durable_queue.blocking._worker_record import RecordFile, WorkerRecord
 from durable_queue.blocking._worker_state import WorkerFacts, WorkerState
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import DurableQueueError, QueueInUseError
@@ -39,14 +41,6 @@ PATIENCE, _POLL_SECONDS = 10.0, 0.02
 """For how many seconds a caller waits for each step of a worker, and how many seconds apart it looks."""
 
 _SUCCESSOR_SECONDS = 3 * LOCK_POLL_SECONDS
-
-SHORT_TASK_SECONDS = 1.0
-"""A caller waits for the running tasks of an outdated worker until one of them has run for so long."""
-
-LONG_TASK_SECONDS = 10.0
-"""A caller warns that a task holds up a restart if that task has run for so long."""
-
-_NO_TASK = {"task_id": None, "task_type": None}
 
 _LOOKS = 10
 """How often in a row the holder of the consumer lock must look like another kind of consumer."""
@@ -93,82 +87,27 @@ class Launch:
         find_holder: Callable[[], Consumer | None],
         find_running: Callable[[], Sequence[StoredTask]],
     ) -> None:
-        self._database, self._find_holder, self._find_running = database, find_holder, find_running
+        self._database, self._find_holder = database, find_holder
+        self._outdated = OutdatedWorker(database, find_holder, find_running)
         self._record_file = RecordFile(database)
         self._state, self._log = WorkerState(database), WorkerLog(database)
         self._command = WorkerCommand(words=command, database=str(database), folder=current_folder())
         self._clock = SystemQueueClock()
         self._reports = 0
-        self._is_replacing = False
         self._begin_step()
 
     def run(self) -> None:
         """Return once a worker will find the stored tasks, or the time is over."""
         # A task that calls the tool would wait for a restart that waits for the task.
-        if str(self._database) in _started_for() or not self._follow_restart():
-            self._ensure()
+        is_from_task = str(self._database) in _started_for()
+        found = Found.NOTHING_NEW if is_from_task else self._outdated.follow(self._pause)
+        if found in (Found.NOTHING_NEW, Found.DISMISSED):
+            self._ensure(is_replacing=found is Found.DISMISSED)
+        elif found is Found.RESTARTED and (successor := self._record_file.read()):
+            # The consumer lock would not do, because the successor may have done all the work already.
+            self._warn_if_elsewhere(successor.facts)
 
-    # An outdated worker
-
-    def _follow_restart(self) -> bool:
-        """Wait for the restart of an outdated worker, or dismiss it. Return whether nothing is left to do."""
-        last_stop, awaited = self._state.last_stop(), None
-        while (outdated := self._find_outdated()) is not None:
-            self._warn_of_long_tasks(outdated)
-            is_dismissed = self._state.is_dismissed(outdated.facts)
-            if outdated.cannot_restart():
-                if not is_dismissed:
-                    self._state.request_stop(None)
-                self._is_replacing = True
-                return False
-            if is_dismissed:
-                break
-            if Mark.ASKED not in outdated.marks:
-                self._record_file.add_mark(outdated.id, Mark.ASKED)
-            if self._held_up_by(SHORT_TASK_SECONDS):
-                return False
-            if not self._pause():
-                return True
-            awaited = outdated.id
-        if awaited is None:
-            return False
-        if (latest := self._record_file.read()) is not None and latest.id != awaited:
-            # The successor may have done all the work and ended already.
-            self._warn_if_elsewhere(latest.facts)
-            return True
-        return self._state.last_stop() != last_stop
-
-    def _find_outdated(self) -> WorkerRecord | None:
-        """Return the record of the latest worker, if that worker is still there and its files have changed."""
-        if (record := self._record_file.read()) is None or not record.is_outdated():
-            return None
-        if (holder := self._find_holder()) is not None and holder.pid == record.pid:
-            return record
-        if is_alive(record.pid) and self._state.is_turn_taken():
-            return record
-        # A worker whose restart has failed has neither lock for a moment. It adds its mark before that.
-        record = self._record_file.read()
-        return record if record is not None and Mark.FAILED in record.marks and is_alive(record.pid) else None
-
-    def _held_up_by(self, seconds: float) -> Sequence[StoredTask]:
-        """Return the tasks that a restart waits for, if one of them has run for so long; otherwise none."""
-        running = [task for task in self._find_running() if task.hand_off_reference is None]
-        limit = self._clock.now() - timedelta(seconds=seconds)
-        return running if any((task.started_at or task.updated_at) <= limit for task in running) else ()
-
-    def _warn_of_long_tasks(self, outdated: WorkerRecord) -> None:
-        if Mark.WARNED not in outdated.marks and (running := self._held_up_by(LONG_TASK_SECONDS)):
-            self._record_file.add_mark(outdated.id, Mark.WARNED)
-            logger.warning(
-                "the tool has changed, and no task begins until these tasks have ended with the old code: %s; "
-                "to interrupt them, call stop_worker with a grace and then ensure_worker",
-                ", ".join(f"{task.id!r} ({task.type})" for task in running),
-                extra=_NO_TASK,
-            )
-
-    # The start of a worker
-
-    def _ensure(self) -> None:
+    def _ensure(self, *, is_replacing: bool) -> None:
         self._begin_step()
         holder, facts = self._state.reread_holder(self._find_holder())
         if facts and not self._state.is_dismissed(facts):
@@ -190,15 +129,15 @@ class Launch:
                 return
         try:
             if not self._has_worker():
-                self._start()
+                self._start(is_replacing=is_replacing)
         finally:
             turn.release()
 
-    def _start(self) -> None:
+    def _start(self, *, is_replacing: bool) -> None:
         """Start the command. It may need a lock or a port of its own, which the last worker has until it exits."""
         last = self._record_file.read()
-        if last is not None and self._is_replacing:
-            self._wait_for_exit(last, unless=lambda: bool(self._held_up_by(SHORT_TASK_SECONDS)))
+        if last is not None and is_replacing:
+            self._wait_for_exit(last, unless_busy_for=SHORT_TASK_SECONDS)
         if self._has_report():
             return
         was_alive = last is not None and is_alive(last.pid)
@@ -207,21 +146,23 @@ class Launch:
         except DurableQueueError as error:
             if last is None or not was_alive:
                 raise
-            self._wait_for_exit(last, unless=lambda: False)
+            self._wait_for_exit(last, unless_busy_for=LONG_TASK_SECONDS)
             if self._has_report():
                 return
             if is_alive(last.pid):
                 raise DurableQueueError(
-                    f"{error}\nThe last worker, process {last.pid}, has not ended yet. If the command needs a lock "
-                    "or a port that this process has, try again later."
+                    f"{error}\nThe last worker, process {last.pid}, begins no more tasks, but it has not ended yet. "
+                    "If the command needs a lock or a port that this process has, try again after its end."
                 ) from None
             self._wait_for(self._start_process())
 
-    def _wait_for_exit(self, worker: WorkerRecord, *, unless: Callable[[], bool]) -> None:
+    def _wait_for_exit(self, worker: WorkerRecord, *, unless_busy_for: float) -> None:
         self._begin_step()
-        while self._clock.monotonic() < self._deadline and not (self._has_report() or unless()):
+        while self._clock.monotonic() < self._deadline and not self._has_report():
+            if self._outdated.busy_for(unless_busy_for):
+                return
             has_ended = not is_alive(worker.pid)
-            # Also after its end, because a wrapper such as `flock` ends a moment later.
+            # Also after its end, because a wrapper that has the lock ends a moment later.
             threading.Event().wait(_POLL_SECONDS)
             if has_ended:
                 return
@@ -233,7 +174,7 @@ class Launch:
                 "with that of %s; call stop_worker and then ensure_worker to replace it",
                 describe_installation(facts),
                 describe_installation(own_facts(self._command)),
-                extra=_NO_TASK,
+                extra=NO_TASK,
             )
 
     def _let_successor_report(self) -> None:
@@ -261,7 +202,7 @@ class Launch:
             "the worker has not begun work_until_done within %.0f s; if the tasks do not run, read %s",
             PATIENCE,
             self._log,
-            extra=_NO_TASK,
+            extra=NO_TASK,
         )
         return False
 

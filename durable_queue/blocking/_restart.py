@@ -23,7 +23,7 @@ from pathlib import Path
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS
 from durable_queue.blocking._loaded_files import LoadedFiles
 from durable_queue.blocking._worker_command import WorkerCommand
-from durable_queue.blocking._worker_log import WorkerLog
+from durable_queue.blocking._worker_log import NO_TASK, WorkerLog
 from durable_queue.blocking._worker_state import WorkerState
 from durable_queue.clock import SystemQueueClock
 
@@ -44,10 +44,8 @@ MAX_MISSING_SECONDS = 300.0
 MAX_RETRY_SECONDS = 30.0
 """The longest pause between those tries. The cure may be in a file that the old code has never loaded."""
 
-MAX_NEEDLESS_RESTARTS = 3
-"""How many restarts in a row may each cause the next. A tool may write a module anew in each process."""
-
-NO_TASK = {"task_id": None, "task_type": None}
+MAX_TRIES_IN_A_ROW = 3
+"""How often a failing command is started at once. It may itself be what changes the files during each try."""
 
 
 class Predecessor(ABC):
@@ -104,7 +102,7 @@ class Restart:
                     self._worker.report()
                     await self._pause()
                 await stopping
-                return await self._try_until_files_are_there()
+                return await self._try_command()
         except _CalledOffError:
             return False
         except OSError as error:
@@ -116,7 +114,8 @@ class Restart:
         if self._is_stopped() or not self._database.exists():
             raise _CalledOffError
 
-    async def _try_until_files_are_there(self) -> bool:
+    async def _try_command(self) -> bool:
+        """Try the command once, or for as long as files are missing. Return what `run` does."""
         give_up_at, seconds = self._clock.monotonic() + MAX_MISSING_SECONDS, REST_SECONDS
         while (failure := await self._try_latest_files()) is not None:
             self._worker.note_failed_restart()
@@ -151,8 +150,7 @@ class Restart:
                 break
             self._log.move_to_end()
             self._worker.look()
-            # The failing command itself may be what changes the files.
-            if self._files.changes == changes or tries == MAX_NEEDLESS_RESTARTS:
+            if self._files.changes == changes or tries == MAX_TRIES_IN_A_ROW:
                 return failure
         return None
 

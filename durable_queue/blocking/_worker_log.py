@@ -17,6 +17,9 @@ from durable_queue_sqlite._file.owner import create_file
 MAX_BYTES = 1_000_000
 """The size from which the log is cut to its last half megabyte."""
 
+NO_TASK = {"task_id": None, "task_type": None}
+"""The attributes of a line of the queue's log that is about no task."""
+
 _QUOTED_BYTES = 2000
 
 _WITH_TIME = logging.Formatter("%(asctime)s %(message)s", "%Y-%m-%d %H:%M:%S")

@@ -76,13 +76,18 @@ class WorkerRecord(NamedTuple):
     essentials: Sequence[str]
     marks: Collection[str] = ()
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether a restart of the worker has failed."""
+        return Mark.FAILED in self.marks
+
     def is_outdated(self) -> bool:
         """Whether the files have changed or gone."""
-        return Mark.FAILED in self.marks or any(stamp_of(path) != old for path, old in self.stamps.items())
+        return self.has_failed or any(stamp_of(path) != old for path, old in self.stamps.items())
 
-    def cannot_restart(self) -> bool:
-        """Whether a restart has failed, or would fail because the script or a program is gone."""
-        return Mark.FAILED in self.marks or not all(map(stamp_of, self.essentials))
+    def is_uninstalled(self) -> bool:
+        """Whether the script or a program of the worker is gone."""
+        return not all(map(stamp_of, self.essentials))
 
 
 class RecordFile:

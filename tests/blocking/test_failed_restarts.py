@@ -30,7 +30,7 @@ WHEN_DONE = "OPTIONS['when_done'] = lambda: print('all done by', VERSION)"
 
 
 def fail_restart(tool):
-    """Break the tool, and return once its worker has tried the new code and holds the lock again."""
+    """Break the tool, and return the id of a newer task once the worker has tried the new code."""
     tool.edit(BROKEN)
     task_id = tool.queue.enqueue(job.bind("newer"))
     until(lambda: GOES_ON in tool.log())
@@ -59,6 +59,7 @@ def test_the_old_code_runs_its_backlog_and_leaves_the_newer_tasks(tool):
         ("pending", 0, False)
     }
     assert len(re.findall(f"{TIME}the worker's command has ended with status 3 .*{GOES_ON}", tool.log())) == 1
+    assert tool.log().endswith("leaves the tasks that need the new code to the next ensure_worker\n")
     assert "all done" not in tool.log()
 
 
@@ -109,6 +110,20 @@ def test_a_task_that_gets_new_arguments_is_newer_and_explain_says_why_it_waits(t
     assert [run.name for run in tool.runs()] == ["first", "witness"]
     [reason] = until(lambda: tool.queue.explain(old), lambda one: not one.is_unanswered).reasons
     assert (reason.kind, "could not restart" in reason.name) == (ReasonKind.PARKED, True)
+
+
+def test_a_task_that_a_caller_retries_after_the_change_waits_for_the_new_code(tool):
+    """S13.21: its user has probably just mended it."""
+    witness = tool.add_held(job.bind("witness"), priority=-1)
+    tool.stay()
+    failed = tool.add("failing", "assert VERSION > 1")
+    assert tool.status_after(failed) == "failed"
+    fail_restart(tool)
+    tool.queue.retry(failed)
+    tool.queue.release(witness)
+    assert tool.status_after(witness) == "completed"
+    tool.edit()
+    assert tool.status_after(failed) == "completed"
 
 
 def test_a_task_from_shortly_before_the_change_is_older_although_no_claim_came_between(tool):
@@ -217,7 +232,7 @@ def test_parallel_callers_replace_a_worker_that_has_a_lock_of_its_own(tool, make
     tool.edit(OWN_LOCK)
     tool.stay()
     tool.edit(OWN_LOCK)
-    callers = [make_queue(tool.database, tasks=[job], clock=None) for _ in range(4)]
+    callers = [make_queue(tool.database, tasks=[job], clock=None, start=False) for _ in range(4)]
 
     def add(caller):
         task_id = caller.enqueue(job.bind("new"))
@@ -243,15 +258,31 @@ def test_a_start_that_has_met_the_lock_of_the_last_worker_is_repeated(tool):
 
 def test_a_caller_names_the_old_process_if_that_keeps_its_lock(tool, monkeypatch):
     """S13.27."""
+    monkeypatch.setattr("durable_queue.blocking._launcher.LONG_TASK_SECONDS", 0)
     tool.edit(OWN_LOCK)
     tool.begin("running")
-    monkeypatch.setattr("durable_queue.blocking._launcher.is_alive", lambda pid: True)
-    monkeypatch.setattr("durable_queue.blocking._launcher.Launch._wait_for_exit", lambda *_, unless: None)
     command = [sys.executable, shutil.move(tool.script, tool.folder / "moved.py"), "work"]
     with pytest.raises(
-        DurableQueueError, match=f"(?s)FileExistsError.*process {tool.runs()[0].pid}, has not ended"
+        DurableQueueError, match=f"(?s)FileExistsError.*process {tool.runs()[0].pid}, begins no more"
     ):
         tool.queue.ensure_worker(command)
+
+
+def test_a_caller_only_warns_while_a_worker_that_could_not_restart_has_a_long_task(tool, monkeypatch, caplog):
+    """S13.27: a replacement would meet the tool's own lock, and nobody would run the backlog."""
+    monkeypatch.setattr("durable_queue.blocking._outdated_worker.LONG_TASK_SECONDS", 0)
+    long = tool.add_held(job.bind("long"))
+    backlog = tool.queue.enqueue(job.bind("backlog"), depends_on=[long])
+    tool.stay()
+    fail_restart(tool)
+    (tool.folder / "stay-long").touch()
+    tool.queue.release(long)
+    until(lambda: tool.runs()[-1].name == "long")
+
+    tool.add("new")
+    tool.end("long")
+    assert tool.status_after(backlog) == "completed"
+    assert ["could not restart" in message for message in caplog.messages] == [True]
 
 
 @pytest.mark.parametrize("has_failed_before", [False, True])

@@ -5,17 +5,21 @@ A launched worker reports at once, as if its process had begun, and does its wor
 
 import itertools
 import os
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from types import SimpleNamespace
 
+import attrs
 import pytest
 
-from durable_queue import BlockingQueue
-from durable_queue.blocking import _background, _launcher, _restart
+from durable_queue import BlockingQueue, StoredTask, TaskStatus
+from durable_queue.blocking import _background, _launcher, _outdated_worker, _restart
 from durable_queue.blocking._background import BackgroundWorker
 from durable_queue.blocking._launcher import Launch
 from durable_queue.blocking._loaded_files import LoadedFiles
+from durable_queue.blocking._outdated_worker import Found, OutdatedWorker
 from durable_queue.blocking._worker_command import WorkerCommand
 from durable_queue.blocking._worker_state import WorkerState
 from durable_queue.clock import SystemQueueClock
@@ -25,6 +29,8 @@ from tests.helpers.support import Work
 from tests.helpers.waiting import DEADLINE
 
 pytestmark = pytest.mark.slow
+
+LONG_AGO = datetime(2020, 1, 1, tzinfo=UTC)
 
 
 class Story:
@@ -47,7 +53,8 @@ class Story:
         patch.setattr(Launch, "_pause", self._settling(ORIGINALS["_pause"]))
         patch.setattr(WorkerState, "request_stop", self._settling(ORIGINALS["request_stop"]))
         # All workers of a story share this process, which never exits.
-        patch.setattr(_launcher, "is_alive", lambda pid: self._is_working)
+        for module in (_launcher, _outdated_worker):
+            patch.setattr(module, "is_alive", lambda pid: self._is_working)
 
     def edit(self):
         with self.program.open("a") as file:
@@ -201,6 +208,72 @@ def test_an_add_is_not_stranded_if_the_restart_fails(make_story):
     for story in each_moment(make_story, Story.add, starts=False):
         assert (len(story.runs), story.tool.counts()["completed"]) == (3, 3)
         assert all(added <= ran for added, ran in story.runs)
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_newer"),
+    [
+        ({}, True),
+        ({"created_at": LONG_AGO}, False),
+        ({"created_at": LONG_AGO, "is_replacing": True}, True),
+        ({"created_at": LONG_AGO, "updated_at": LONG_AGO, "is_replacing": True}, False),
+        ({"created_at": LONG_AGO, "attempts_reset": True, "started_at": LONG_AGO}, True),
+        ({"created_at": LONG_AGO, "attempts_reset": True, "status": TaskStatus.RETRY_SCHEDULED}, False),
+        ({"created_at": LONG_AGO, "attempts_reset": True, "attempts": 1}, False),
+        ({"attempts": 1, "status": TaskStatus.RETRY_SCHEDULED}, False),
+        ({"parent_id": "parent"}, False),
+        ({"parent_id": "parent", "is_replacing": True}, True),
+    ],
+    ids=[
+        "enqueued",
+        "older",
+        "replaced",
+        "replaced earlier",
+        "retried by a caller",
+        "postponed",
+        "interrupted",
+        "retry of a scheduled run",
+        "child",
+        "replaced child",
+    ],
+)
+def test_which_tasks_are_newer(make_story, fields, is_newer):
+    """S13.21."""
+    story = make_story()
+    story.add()
+    [(duty, _)] = story.launched
+    now = SystemQueueClock().now()
+    task = StoredTask(**{"id": "1", "type": "work", "created_at": now, "updated_at": now} | fields)
+    assert duty.is_newer(task) == is_newer
+
+
+def test_a_worker_that_could_not_restart_promises_nothing(make_story):
+    """S13.20: a caller that waits for a report would leave its task to that worker."""
+    story = make_story()
+    story.add()
+    [(duty, _)] = story.launched
+    reports = WorkerState(story.file).reports()
+    duty.note_failed_restart()
+    duty.report()
+    assert WorkerState(story.file).reports() == reports
+
+
+def test_a_caller_dismisses_a_worker_that_is_between_its_failed_restart_and_the_lock(tmp_path):
+    """S13.27: this process stands for the worker, which has neither the turn nor the consumer lock."""
+    (file := tmp_path / "queue.db").touch()
+    duty = BackgroundWorker(WorkerCommand(words=[sys.executable], database=str(file), folder=str(tmp_path)))
+    duty.note_lock()
+    duty.note_failed_restart()
+    assert OutdatedWorker(file, lambda: None, list).follow(bool) is Found.DISMISSED
+    assert duty.has_ended
+
+
+def test_a_hand_off_does_not_hold_up_a_restart(tmp_path):
+    """S13.27."""
+    running = StoredTask(id="1", type="work", created_at=LONG_AGO, status=TaskStatus.RUNNING)
+    handed_off = attrs.evolve(running, id="2", hand_off_reference="outside")
+    worker = OutdatedWorker(tmp_path / "queue.db", lambda: None, lambda: [running, handed_off])
+    assert worker.busy_for(10) == [running]
 
 
 def test_no_task_begins_after_a_stop(make_story):

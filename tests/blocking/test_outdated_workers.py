@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from durable_queue._util.living import is_alive
+from durable_queue.blocking._worker_record import Mark, RecordFile
+from durable_queue.blocking._worker_state import WorkerState
+from tests.blocking.tools import job
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import needs_posix, needs_symlinks
 from tests.helpers.waiting import until
@@ -25,6 +28,25 @@ def test_a_caller_without_a_task_has_an_idle_worker_restart_and_waits_for_that(t
     tool.queue.ensure_worker(tool.command)
     assert (successor := tool.queue.consumer().pid) != first.pid
     assert tool.run("second", "assert 'OF_THE_CALLER' not in os.environ") == ("second", 2, successor)
+
+
+def test_a_caller_also_compares_a_module_that_a_task_has_imported(tool):
+    """S13.27."""
+    (late := tool.folder / "late.py").touch()
+    first = tool.stay()
+    tool.run("second", "import late")
+    until(lambda: str(late) in RecordFile(tool.database).read().stamps)
+    late.write_text("# edited")
+    tool.queue.ensure_worker(tool.command)
+    assert tool.queue.consumer().pid != first.pid
+
+
+def test_a_task_that_calls_the_tool_does_not_dismiss_its_own_worker(tool):
+    """S13.27: the calling program could start no other."""
+    tool.stay()
+    RecordFile(tool.database).add_mark(RecordFile(tool.database).read().id, Mark.FAILED)
+    assert tool.status_after(tool.queue.enqueue(job.bind("outer", "call('add', 'inner')"))) == "completed"
+    assert WorkerState(tool.database).last_stop() == ""
 
 
 def test_a_caller_does_not_wait_for_a_killed_worker_with_other_files(tool, caplog):
@@ -50,10 +72,11 @@ def test_a_task_that_holds_up_the_restart_is_named(tool, caplog, monkeypatch):
     )
     assert explanation.short == "Waiting for the worker to restart"
 
-    monkeypatch.setattr("durable_queue.blocking._launcher.LONG_TASK_SECONDS", 0)
+    monkeypatch.setattr("durable_queue.blocking._outdated_worker.LONG_TASK_SECONDS", 0)
     tool.add("second"), tool.add("third")
     [message] = caplog.messages
     assert f"with the old code: '{running[0]}' (job), '{running[1]}' (job); " in message
+    assert message.endswith("call stop_worker with a grace and then ensure_worker")
 
 
 def test_only_the_worker_that_ends_the_work_calls_when_done(tool):

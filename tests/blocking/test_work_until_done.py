@@ -22,6 +22,7 @@ from durable_queue import (
     StorageError,
     TaskContext,
     TaskStatus,
+    batched,
     stop_on_signals,
     task,
 )
@@ -390,6 +391,37 @@ def test_an_outdated_worker_keeps_a_schedule_whose_run_expires(make_queue, file,
     queue.enqueue_all([Work(2), Work(3)])
     queue.work_until_done()
     assert (queue.get_task(first.task_id).status, len(queue.schedules())) == ("cancelled", 1)
+
+
+def test_after_a_failed_restart_no_newer_item_joins_a_batch(make_queue, file, monkeypatch):
+    """S13.21."""
+
+    @task
+    @batched(10, wait=0)
+    def send(numbers: list[int]) -> None:
+        sent.extend(numbers)
+
+    queue, sent = make_queue(file, tasks=[send]), []
+    ids = queue.enqueue_all([send.bind(number) for number in range(6)])
+    OutdatedOnRequest(monkeypatch).fail_restart(newer=ids[1::2])
+    queue.work_until_done(when_done=lambda: sent.append("done"))
+    assert sent == [0, 2, 4]
+
+
+def test_after_a_failed_restart_the_cache_completes_no_newer_task(make_queue, file, monkeypatch):
+    """S13.21: the stored result is that of the old code."""
+
+    @task(cache=True)
+    def cached() -> int:
+        return 1
+
+    queue = make_queue(file, tasks=[cached])
+    queue.enqueue(cached.bind())
+    queue.work_until_done()
+    newer, older = queue.enqueue(cached.bind()), queue.enqueue(cached.bind())
+    OutdatedOnRequest(monkeypatch).fail_restart(newer=[newer])
+    queue.work_until_done()
+    assert (queue.get_task(newer).status, queue.get_task(older).status) == ("pending", "completed")
 
 
 def test_when_done_is_called_after_the_last_task_and_may_use_the_queue(make_queue, file):

@@ -145,13 +145,20 @@ class Rig(Tool):
 
 
 class OutdatedOnRequest(Duty):
-    """Makes `work_until_done` in this process hand over to nobody, once `is_outdated` is set."""
+    """Makes `work_until_done` in this process hand over to nobody, once `is_outdated` is set.
+
+    After `fail_restart`, it acts as a worker that goes on with its old code.
+    """
 
     is_outdated = has_ended = has_failed_restart = False
+    newer = ()
     on_duty = nullcontext
 
     def __init__(self, monkeypatch):
         monkeypatch.setattr("durable_queue.blocking._background.background_worker", lambda database: self)
+
+    def fail_restart(self, newer):
+        self.is_outdated, self.has_failed_restart, self.newer = True, True, newer
 
     def report(self):
         pass
@@ -166,13 +173,13 @@ class OutdatedOnRequest(Duty):
         pass
 
     def is_newer(self, task):
-        return False
+        return task.id in self.newer
 
-    async def obey(self, stop, veto):
+    async def watch(self, stop, veto):
         await asyncio.Future()
 
     def must_leave(self):
-        return self.is_outdated
+        return self.is_outdated and not self.has_failed_restart
 
     async def hand_over(self, running, stop, is_stopped):
         await stop()

@@ -120,9 +120,14 @@ class RunnerHost(Protocol):
 
 
 class Runner(RunnerBase, ABC):
-    """Runs the handlers of some types of one queue. Only the queue calls these methods."""
+    """Runs the handlers of some types of one queue. Only the queue calls these methods.
+
+    Attributes:
+        imports_anew: whether it starts processes that import the handlers from the files of this one.
+    """
 
     watches_hand_offs = False
+    imports_anew = False
 
     @abstractmethod
     def check(self, host: RunnerHost, task_type: TaskType) -> None:
@@ -174,6 +179,10 @@ class Runners:
             return
         self.by_type[task_type] = runner
         self.all[runner] = host
+
+    def imports_anew(self, task_type: str) -> bool:
+        """Whether a type runs in a process that imports its handler from the files of this one."""
+        return task_type in self.by_type and self.by_type[task_type].imports_anew
 
     def start(self) -> None:
         """Start them all; one that is started already takes on its new types."""

@@ -189,7 +189,8 @@ class TaskContext:
             args: the program and its arguments, as for `subprocess.Popen`.
             grace: how long the program has between SIGTERM and SIGKILL. On Windows it is killed at once.
             check: whether the end of the block raises `subprocess.CalledProcessError` for a status other than 0. With
-                ``stderr=PIPE``, that error and the task's failure get the last 2,000 characters that you have not read.
+                ``stderr=PIPE``, that error and the task's failure get the last 2,000 characters, unless you have read
+                the pipe.
             options: the other options of `subprocess.Popen`, except `start_new_session` and `process_group`.
 
         Raises:

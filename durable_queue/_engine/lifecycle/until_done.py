@@ -51,10 +51,10 @@ class Duty(CodeGuard):
         """Take note that the worker has taken the consumer lock."""
 
     @abstractmethod
-    async def obey(
+    async def watch(
         self, stop: Callable[[timedelta | None], Awaitable[object]], veto: Callable[[], None]
     ) -> None:
-        """Follow the requests of other processes, until this is cancelled.
+        """Watch the files and the requests of other processes, until this is cancelled.
 
         Args:
             stop: called with the grace of each stop request.
@@ -111,14 +111,14 @@ class UntilDone:
         self._parts.status.set_survives_exits(survives=True)
         if self._duty is None:
             return await self._run(report)
-        obeying = asyncio.Task(
-            self._duty.obey(self._lifecycle.stop, self._worker.claimer.veto),
+        watch = asyncio.Task(
+            self._duty.watch(self._lifecycle.stop, self._worker.claimer.veto),
             name="durable_queue stop requests",
         )
         try:
             return await self._run(report)
         finally:
-            obeying.cancel()
+            watch.cancel()
             self._worker.claimer.set_guard(None)
 
     async def _run(self, report: Callable[[], None]) -> bool:
@@ -135,6 +135,11 @@ class UntilDone:
                 return False
             if not (await self._find_work() or await self._has_new_waiting()):
                 await self._warn_of_schedules()
+                if self._has_passed_over:
+                    logger.warning(
+                        "the worker ends, and leaves the tasks that need the new code to the next ensure_worker",
+                        extra={"task_id": None, "task_type": None},
+                    )
                 return not self._has_passed_over
         return False
 
@@ -227,13 +232,13 @@ class UntilDone:
         storage, gated = self._parts.storage, None
         # The last answer usually still holds, which saves a search past many held tasks.
         last = self._awaited and await storage.get(self._awaited.id)
-        if last and self._is_work(last) and not (self._passes_over(last) or self._gate_to_name(last)):
+        if last and self._is_work(last) and not (self._parts.passes_over(last) or self._gate_to_name(last)):
             return last
         self._has_passed_over = False
         for status in (TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED, TaskStatus.PENDING):
             async for page in pages(storage, status):
                 for task in filter(self._is_work, page):
-                    if self._passes_over(task):
+                    if self._parts.passes_over(task):
                         self._has_passed_over = True
                     elif self._gate_to_name(task):
                         gated = task
@@ -254,9 +259,6 @@ class UntilDone:
         is_future_run = task.schedule is not None and (task.next_attempt_at or now) > now
         is_left = is_future_run and not self._schedules
         return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_left)
-
-    def _passes_over(self, task: StoredTask) -> bool:
-        return self._duty is not None and self._duty.passes_over(task)
 
     async def _warn_of_schedules(self) -> None:
         """Say which schedules nobody will run. Whoever has started a worker by hand can see that it has ended."""

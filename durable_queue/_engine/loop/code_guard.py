@@ -27,12 +27,8 @@ class CodeGuard(ABC):
 
     @abstractmethod
     def is_newer(self, task: StoredTask) -> bool:
-        """Whether a caller may have enqueued or replaced a task since the files have changed."""
+        """Whether a caller may have enqueued, replaced or retried a task since the files have changed."""
 
     @abstractmethod
     def note_spawned(self, task_ids: Collection[str]) -> None:
         """Take note of tasks that this process stores with an outcome. Their records do not show that."""
-
-    def passes_over(self, task: StoredTask) -> bool:
-        """Whether a task has to wait for another worker, although this one goes on."""
-        return self.has_failed_restart and self.is_newer(task)

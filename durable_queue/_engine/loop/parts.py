@@ -29,6 +29,7 @@ from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.loop.timers import Timers
 from durable_queue._engine.loop.undeclared import UndeclaredSchedules
 from durable_queue._engine.storage_faults import Faults
+from durable_queue.tasks import StoredTask, TaskStatus
 
 
 class Parts(ABC):
@@ -166,9 +167,16 @@ class Parts(ABC):
         self.ready.cache.resize(count)
         self.slots.fix_count(count)
 
-    def share_guard(self, guard: CodeGuard | None) -> None:
-        """Show the guard of the claims to the explanations too."""
+    def set_guard(self, guard: CodeGuard | None) -> None:
+        """Choose the guard that the claims and the explanations ask."""
         self.guard = guard
+
+    def passes_over(self, task: StoredTask) -> bool:
+        """Whether a task has to wait for another background worker, because this one could not restart."""
+        if self.guard is None or not self.guard.has_failed_restart or task.status is TaskStatus.RUNNING:
+            return False
+        # A new process would import the code that has just failed to start, and the task would fail.
+        return self.guard.is_newer(task) or self.runners.imports_anew(task.type)
 
     def _wake_if_started(self) -> None:
         if self.status.is_started:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 _Explained = TypeVar("_Explained", Explanation, GroupExplanation)
 
-_NEWER_THAN_WORKER = "the tool has changed, and the worker could not restart with the new code"
+_NEEDS_NEW_CODE = "the tool has changed, and the worker could not restart with the new code"
 
 
 @attrs.define(repr=False, eq=False)
@@ -151,8 +151,8 @@ def _with_consumer(idle: Situation, parts: Parts) -> Situation:
         return [_reason(obstacle, idle.now, parts) for obstacle in found]
 
     def failure_if_parked(task: StoredTask) -> TaskFailure | None:
-        if parts.guard is not None and parts.guard.passes_over(task):
-            return parked_failure(task, _NEWER_THAN_WORKER, at=idle.now)
+        if parts.passes_over(task):
+            return parked_failure(task, _NEEDS_NEW_CODE, at=idle.now)
         return idle.parked_failure(task)
 
     return attrs.evolve(

@@ -87,6 +87,8 @@ class ProcessRunner(Runner):
         initializer: what each process calls before it imports a handler, or None.
     """
 
+    imports_anew = True
+
     def __init__(self, max_tasks_per_process: int | None, initializer: Callable[[], object] | None) -> None:
         self._initializer = initializer
         self.max_tasks_per_process = max_tasks_per_process

@@ -167,3 +167,13 @@ def test_a_restart_interrupts_no_task_and_begins_none(place, tmp_path, monkeypat
     assert_task(queue.get_task(new), "pending", attempts=0)
     queue.start()
     assert_task(place.wait(running), "completed", attempts=1, interruptions=0)
+
+
+def test_after_a_failed_restart_only_older_tasks_run_and_none_in_a_process(place, monkeypatch):
+    """S13.21: a new process would import the code that does not start."""
+    place.queue.stop()
+    newer, older = place.enqueue(cases.give, "newer"), place.enqueue(cases.give, "older")
+    OutdatedOnRequest(monkeypatch).fail_restart(newer=[newer])
+    place.queue.work_until_done()
+    assert_task(place.queue.get_task(newer), "pending", attempts=0)
+    assert_task(place.queue.get_task(older), "pending" if place.name == "process" else "completed")
