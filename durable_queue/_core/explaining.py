@@ -71,7 +71,7 @@ class Situation:
         slots: the number of slots.
         free_slots: how many of them are free.
         running: the ids of the tasks that hold one.
-        is_outdated: whether this is a background worker whose files have changed.
+        is_restarting: whether this is a background worker that stops because its files have changed.
         overdue: those of them whose threads go on although their timeouts passed some seconds ago.
         overdue_slots: how many slots those hold. The tasks of a batched function share one.
         storage: the failure of the storage that concerns every task, or None.
@@ -90,7 +90,7 @@ class Situation:
     slots: int
     free_slots: int
     running: Collection[str]
-    is_outdated: bool = False
+    is_restarting: bool = False
     overdue: Collection[str] = ()
     overdue_slots: int = 0
     storage: ExplanationReason | None
@@ -290,7 +290,7 @@ def _active_reasons(task: StoredTask, situation: Situation) -> list[ExplanationR
         # A parent is not claimed again, so no limit or missing handler is in its way. Its hold is that of its tree.
         reasons = [ExplanationReason(kind=ReasonKind.DEPENDENCY)]
         reasons += [ExplanationReason(kind=ReasonKind.HELD)] if is_held(task) else []
-    if situation.is_outdated and situation.run_state is RunState.STOPPING:
+    if situation.is_restarting:
         running = tuple(situation.running)
         reasons.append(ExplanationReason(kind=ReasonKind.QUEUE_STOPPING, restarts_after=running))
     elif situation.run_state in _RUN_STATE_REASONS:

@@ -5,8 +5,9 @@ write. So it sees every edit that was made before one of those tasks was stored.
 hands over as `_restart` describes.
 
 If that restart fails, the worker goes on with the *older* tasks. Those are the tasks from before its last look that
-found no change. It looks once a second even without a claim, so that this time is recent. It tries the restart again
-whenever its files change. It no longer reports, and the next `ensure_worker` replaces it.
+found no change. It looks once a second even without a claim, so that this time is recent. Older tasks that run in the
+process pool wait, and the worker stays for them. It tries the restart again whenever its files change. It no longer
+reports, and the next `ensure_worker` replaces it.
 """
 
 from __future__ import annotations
@@ -139,8 +140,8 @@ class BackgroundWorker(Duty, Predecessor):
     # The files
 
     @property
-    def is_outdated(self) -> bool:
-        return self.files.changes > 0
+    def wants_restart(self) -> bool:
+        return self.files.changes != self._tried_changes and not self.has_ended
 
     @property
     def has_failed_restart(self) -> bool:
@@ -167,7 +168,7 @@ class BackgroundWorker(Duty, Predecessor):
     def look(self) -> None:
         with self._checking():
             self.files.look()
-        if self.is_outdated:
+        if self.files.changes > 0:
             # A new record would erase the marks.
             return
         self._spawned.clear()
@@ -180,7 +181,7 @@ class BackgroundWorker(Duty, Predecessor):
     def is_newer(self, task: StoredTask) -> bool:
         is_before_attempt = task.attempts == 0 and task.status is not TaskStatus.RETRY_SCHEDULED
         if is_before_attempt and (task.is_replacing or task.attempts_reset):
-            # A caller has replaced or retried an older record. No field dates that call, so any later change counts.
+            # A caller may have replaced or retried an older record. No field dates that, so any later change counts.
             return task.updated_at.timestamp() >= self.files.unchanged_at
         is_from_queue = task.parent_id is not None or task.schedule is not None or task.id in self._spawned
         return (

@@ -100,8 +100,8 @@ class Launch:
         """Return once a worker will find the stored tasks, or the time is over."""
         # A task that calls the tool would wait for a restart that waits for the task.
         is_from_task = str(self._database) in _started_for()
-        found = Found.NOTHING_NEW if is_from_task else self._outdated.follow(self._pause)
-        if found in (Found.NOTHING_NEW, Found.DISMISSED):
+        found = Found.NOTHING_TO_AWAIT if is_from_task else self._outdated.follow(self._pause)
+        if found in (Found.NOTHING_TO_AWAIT, Found.DISMISSED):
             self._ensure(is_replacing=found is Found.DISMISSED)
         elif found is Found.RESTARTED and (successor := self._record_file.read()):
             # The consumer lock would not do, because the successor may have done all the work already.
@@ -152,7 +152,8 @@ class Launch:
             if is_alive(last.pid):
                 raise DurableQueueError(
                     f"{error}\nThe last worker, process {last.pid}, begins no more tasks, but it has not ended yet. "
-                    "If the command needs a lock or a port that this process has, try again after its end."
+                    "If the command needs a lock or a port that this process has, try again after its end. "
+                    "All other tasks wait until then."
                 ) from None
             self._wait_for(self._start_process())
 

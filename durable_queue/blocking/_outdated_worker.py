@@ -13,10 +13,9 @@ from datetime import timedelta
 from enum import Enum, auto
 from pathlib import Path
 
-from durable_queue._engine.client.holders import runs_tasks
 from durable_queue._states import Consumer
 from durable_queue._util.living import is_alive
-from durable_queue.blocking._worker_log import NO_TASK, WorkerLog
+from durable_queue.blocking._worker_log import NO_TASK
 from durable_queue.blocking._worker_record import Mark, RecordFile, WorkerRecord
 from durable_queue.blocking._worker_state import WorkerState
 from durable_queue.clock import SystemQueueClock
@@ -34,14 +33,14 @@ LONG_TASK_SECONDS = 10.0
 class Found(Enum):
     """What has become of an outdated worker."""
 
-    NOTHING_NEW = auto()
+    NOTHING_TO_AWAIT = auto()
     """There is none, or it will restart after its running tasks. The caller goes on as usual."""
     RESTARTED = auto()
     """Its successor has begun, after the caller had stored its tasks."""
     DISMISSED = auto()
     """It cannot restart, so the caller has to replace it."""
     GIVEN_UP = auto()
-    """The caller must start no worker. Either it has warned, or somebody has stopped the worker meanwhile."""
+    """The caller must start no worker, because its time is over or somebody has stopped the worker meanwhile."""
 
 
 class OutdatedWorker:
@@ -61,29 +60,29 @@ class OutdatedWorker:
     ) -> None:
         self._find_holder, self._find_running = find_holder, find_running
         self._state, self._record_file = WorkerState(database), RecordFile(database)
-        self._log = WorkerLog(database)
 
     def follow(self, pause: Callable[[], bool]) -> Found:
         """Wait for the restart, or dismiss the worker. `pause` waits a moment, and returns whether time is left."""
         last_stop, awaited = self._state.last_stop(), None
         while (worker := self._find()) is not None:
-            if worker.has_failed or worker.is_uninstalled():
-                return self._dismiss(worker)
             self._warn_of_long_tasks(worker)
+            if worker.has_failed or worker.is_uninstalled():
+                self._dismiss(worker)
+                return Found.DISMISSED
             if self._state.is_dismissed(worker.facts):
                 break
             if Mark.ASKED not in worker.marks:
                 self._record_file.add_mark(worker.id, Mark.ASKED)
             if self.busy_for(SHORT_TASK_SECONDS):
-                return Found.NOTHING_NEW
+                return Found.NOTHING_TO_AWAIT
             if not pause():
                 return Found.GIVEN_UP
             awaited = worker.id
         if awaited is None:
-            return Found.NOTHING_NEW
+            return Found.NOTHING_TO_AWAIT
         if (latest := self._record_file.read()) is not None and latest.id != awaited:
             return Found.RESTARTED
-        return Found.NOTHING_NEW if self._state.last_stop() == last_stop else Found.GIVEN_UP
+        return Found.NOTHING_TO_AWAIT if self._state.last_stop() == last_stop else Found.GIVEN_UP
 
     def busy_for(self, seconds: float) -> Sequence[StoredTask]:
         """Return the tasks that a stop has to wait for, if one of them has run for so long; otherwise none."""
@@ -103,22 +102,10 @@ class OutdatedWorker:
         record = self._record_file.read()
         return record if record is not None and record.has_failed and is_alive(record.pid) else None
 
-    def _dismiss(self, worker: WorkerRecord) -> Found:
-        holder, _ = self._state.reread_holder(self._find_holder())
-        if runs_tasks(holder) and not worker.is_uninstalled() and self.busy_for(LONG_TASK_SECONDS):
-            # The command is likely to fail again while that process lives, and then the backlog would halt too.
-            logger.warning(
-                "the tool has changed, and its worker could not restart (see %s); it goes on with the older tasks, "
-                "and the new ones wait; to run them, call stop_worker and then ensure_worker",
-                self._log,
-                extra=NO_TASK,
-            )
-            return Found.GIVEN_UP
+    def _dismiss(self, worker: WorkerRecord) -> None:
         # Just before the request, which would also dismiss a worker that another caller has started meanwhile.
         if not self._state.is_dismissed(worker.facts):
             self._state.request_stop(None)
-        self._warn_of_long_tasks(worker)
-        return Found.DISMISSED
 
     def _warn_of_long_tasks(self, worker: WorkerRecord) -> None:
         if Mark.WARNED not in worker.marks and (running := self.busy_for(LONG_TASK_SECONDS)):

@@ -120,7 +120,10 @@ class Restart:
         while (failure := await self._try_latest_files()) is not None:
             self._worker.note_failed_restart()
             if not self._files.are_missing:
-                self._warn(failure, "it runs only the older tasks, and leaves the others to the next worker")
+                self._warn(
+                    failure,
+                    "it runs only the older tasks; new ones, and those with run_in='process', wait for a new worker",
+                )
                 return True
             if self._clock.monotonic() >= give_up_at:
                 self._warn(failure, "its files are missing, so it ends; the tasks stay stored")

@@ -9,6 +9,7 @@ import pytest
 
 from durable_queue import DurableQueueError, ReasonKind, task
 from durable_queue._util.living import is_alive
+from durable_queue.blocking._worker_state import WorkerState
 from tests.blocking.tools import TIME, job
 from tests.helpers.platforms import removes_open_files
 from tests.helpers.waiting import until
@@ -26,12 +27,19 @@ if sys.argv[1] == "work":
 """
 """A lock that the old process keeps for a while after its work."""
 
+POOLED = """
+@task(type="pooled", run_in="process")
+def pooled() -> int:
+    return VERSION
+TASKS += [pooled]
+"""
+
 WHEN_DONE = "OPTIONS['when_done'] = lambda: print('all done by', VERSION)"
 
 
-def fail_restart(tool):
+def fail_restart(tool, lines=BROKEN):
     """Break the tool, and return the id of a newer task once the worker has tried the new code."""
-    tool.edit(BROKEN)
+    tool.edit(lines)
     task_id = tool.queue.enqueue(job.bind("newer"))
     until(lambda: GOES_ON in tool.log())
     return task_id
@@ -268,21 +276,62 @@ def test_a_caller_names_the_old_process_if_that_keeps_its_lock(tool, monkeypatch
         tool.queue.ensure_worker(command)
 
 
-def test_a_caller_only_warns_while_a_worker_that_could_not_restart_has_a_long_task(tool, monkeypatch, caplog):
-    """S13.27: a replacement would meet the tool's own lock, and nobody would run the backlog."""
+def test_a_caller_replaces_a_worker_that_could_not_restart_also_behind_a_long_task(tool, monkeypatch, caplog):
+    """S13.27: the cure is in a module that the old code has not loaded."""
     monkeypatch.setattr("durable_queue.blocking._outdated_worker.LONG_TASK_SECONDS", 0)
     long = tool.add_held(job.bind("long"))
-    backlog = tool.queue.enqueue(job.bind("backlog"), depends_on=[long])
     tool.stay()
-    fail_restart(tool)
+    fail_restart(tool, "import cure")
     (tool.folder / "stay-long").touch()
     tool.queue.release(long)
     until(lambda: tool.runs()[-1].name == "long")
 
-    tool.add("new")
+    (tool.folder / "cure.py").touch()
+    new = tool.add("new")
     tool.end("long")
-    assert tool.status_after(backlog) == "completed"
-    assert ["could not restart" in message for message in caplog.messages] == [True]
+    assert (tool.status_after(new), tool.runs()[-1].version) == ("completed", 2)
+    assert [long in message for message in caplog.messages] == [True]
+
+
+def test_explain_promises_a_restart_only_while_one_is_coming(tool):
+    """S13.27."""
+    long = tool.add_held(job.bind("long"))
+    tool.stay()
+    newer = fail_restart(tool)
+    (tool.folder / "stay-long").touch()
+    tool.queue.release(long)
+    until(lambda: tool.runs()[-1].name == "long")
+
+    def reasons():
+        explanation = until(lambda: tool.queue.explain(newer), lambda one: not one.is_unanswered)
+        return {reason.kind: reason.restarts_after for reason in explanation.reasons}
+
+    tool.edit()
+    tool.wait_until_stopping()
+    assert reasons() == {ReasonKind.QUEUE_STOPPING: (long,)}
+    WorkerState(tool.database).request_stop(None)
+    until(lambda: not reasons()[ReasonKind.QUEUE_STOPPING])
+    tool.end("long")
+
+
+def test_a_worker_stays_for_an_older_task_of_the_pool_and_runs_it_after_the_repair(tool):
+    """S13.21: the same keeps a schedule alive over a broken edit."""
+
+    @task(type="pooled")
+    def pooled() -> int: ...
+
+    tool.queue.register(pooled)
+    tool.edit(POOLED)
+    older = tool.queue.enqueue(pooled.bind(), depends_on=[tool.hold_up()])
+    tool.queue.ensure_worker(tool.command)
+    until(tool.runs)
+    tool.edit(BROKEN)
+    tool.end("running")
+    until(lambda: GOES_ON in tool.log())
+    until(lambda: ReasonKind.PARKED in [reason.kind for reason in tool.queue.explain(older).reasons])
+
+    tool.edit(POOLED)
+    assert (tool.status_after(older), tool.queue.get_task(older).result) == ("completed", tool.version)
 
 
 @pytest.mark.parametrize("has_failed_before", [False, True])

@@ -150,7 +150,7 @@ class OutdatedOnRequest(Duty):
     After `fail_restart`, it acts as a worker that goes on with its old code.
     """
 
-    is_outdated = has_ended = has_failed_restart = False
+    is_outdated = wants_restart = has_ended = has_failed_restart = False
     newer = ()
     on_duty = nullcontext
 

@@ -113,7 +113,7 @@ class UntilDone:
             return await self._run(report)
         watch = asyncio.Task(
             self._duty.watch(self._lifecycle.stop, self._worker.claimer.veto),
-            name="durable_queue stop requests",
+            name="durable_queue watch",
         )
         try:
             return await self._run(report)
@@ -232,13 +232,17 @@ class UntilDone:
         storage, gated = self._parts.storage, None
         # The last answer usually still holds, which saves a search past many held tasks.
         last = self._awaited and await storage.get(self._awaited.id)
-        if last and self._is_work(last) and not (self._parts.passes_over(last) or self._gate_to_name(last)):
+        if (
+            last
+            and self._is_work(last)
+            and not (self._is_left_to_successor(last) or self._gate_to_name(last))
+        ):
             return last
         self._has_passed_over = False
         for status in (TaskStatus.RUNNING, TaskStatus.RETRY_SCHEDULED, TaskStatus.PENDING):
             async for page in pages(storage, status):
                 for task in filter(self._is_work, page):
-                    if self._parts.passes_over(task):
+                    if self._is_left_to_successor(task):
                         self._has_passed_over = True
                     elif self._gate_to_name(task):
                         gated = task
@@ -259,6 +263,10 @@ class UntilDone:
         is_future_run = task.schedule is not None and (task.next_attempt_at or now) > now
         is_left = is_future_run and not self._schedules
         return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_left)
+
+    def _is_left_to_successor(self, task: StoredTask) -> bool:
+        """Whether a task is newer than this worker's code. It stays for any other, because a repair restarts it."""
+        return self._duty is not None and self._parts.passes_over(task) and self._duty.is_newer(task)
 
     async def _warn_of_schedules(self) -> None:
         """Say which schedules nobody will run. Whoever has started a worker by hand can see that it has ended."""

@@ -13,8 +13,8 @@ class CodeGuard(ABC):
 
     @property
     @abstractmethod
-    def is_outdated(self) -> bool:
-        """Whether the files of this process are known to have changed."""
+    def wants_restart(self) -> bool:
+        """Whether the files of this process are known to have changed, and nobody has told the worker to stop."""
 
     @property
     @abstractmethod

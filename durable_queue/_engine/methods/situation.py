@@ -145,13 +145,16 @@ def _idle_situation(parts: ClientParts, bookmarks: Bookmarks) -> Situation:
 def _with_consumer(idle: Situation, parts: Parts) -> Situation:
     """Return a situation with what the consumer's half knows: its slots, its attempts and its unwritten work."""
     slots, limits = parts.slots, parts.slots.limits()
+    is_restarting = (
+        idle.run_state is RunState.STOPPING and parts.guard is not None and parts.guard.wants_restart
+    )
 
     def obstacles(task: StoredTask) -> list[ExplanationReason]:
         found = limits.obstacles(parts.ready.keyed.known(task))
         return [_reason(obstacle, idle.now, parts) for obstacle in found]
 
     def failure_if_parked(task: StoredTask) -> TaskFailure | None:
-        if parts.passes_over(task):
+        if parts.passes_over(task) and not is_restarting:
             return parked_failure(task, _NEEDS_NEW_CODE, at=idle.now)
         return idle.parked_failure(task)
 
@@ -160,7 +163,7 @@ def _with_consumer(idle: Situation, parts: Parts) -> Situation:
         slots=slots.count,
         free_slots=slots.count - parts.failed.slots_used,
         running=slots.attempts.keys(),
-        is_outdated=parts.guard is not None and parts.guard.is_outdated,
+        is_restarting=is_restarting,
         parked_failure=failure_if_parked,
         overdue={one.task.id for one in slots.running if one.is_overdue},
         overdue_slots=slots.used(

@@ -71,7 +71,7 @@ class Outdated(CodeGuard):
     """The guard of a worker that has to leave; or with some `newer` ids, of one whose restart has failed."""
 
     newer: set[str] | None = None
-    is_outdated = True
+    wants_restart = False
 
     @property
     def has_failed_restart(self):

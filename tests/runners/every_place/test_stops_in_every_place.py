@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import RunState
+from durable_queue import ReasonKind, RunState
 from tests.blocking.tools import OutdatedOnRequest
 from tests.engine.common import assert_task
 from tests.helpers.waiting import DEADLINE, eventually, until
@@ -174,6 +174,11 @@ def test_after_a_failed_restart_only_older_tasks_run_and_none_in_a_process(place
     place.queue.stop()
     newer, older = place.enqueue(cases.give, "newer"), place.enqueue(cases.give, "older")
     OutdatedOnRequest(monkeypatch).fail_restart(newer=[newer])
-    place.queue.work_until_done()
+    with ThreadPoolExecutor() as pool:
+        working = pool.submit(place.queue.work_until_done)
+        if place.name == "process":
+            until(lambda: ReasonKind.PARKED in [one.kind for one in place.queue.explain(older).reasons])
+            place.queue.stop()
+        working.result(DEADLINE)
     assert_task(place.queue.get_task(newer), "pending", attempts=0)
     assert_task(place.queue.get_task(older), "pending" if place.name == "process" else "completed")
