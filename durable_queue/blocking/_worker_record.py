@@ -83,7 +83,10 @@ class WorkerRecord(NamedTuple):
 
     def is_outdated(self) -> bool:
         """Whether the files have changed or gone."""
-        return self.has_failed or any(stamp_of(path) != old for path, old in self.stamps.items())
+        # A release that was deleted while its worker was starting has no stamps that could differ.
+        if self.has_failed or not all(map(self.stamps.get, self.essentials)):
+            return True
+        return any(stamp_of(path) != old for path, old in self.stamps.items())
 
     def is_uninstalled(self) -> bool:
         """Whether the script or a program of the worker is gone."""

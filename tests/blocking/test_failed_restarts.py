@@ -235,6 +235,15 @@ def test_a_caller_replaces_the_worker_of_a_deleted_release(tool, caplog, is_busy
     assert caplog.messages == []
 
 
+def test_a_caller_replaces_a_worker_whose_script_went_during_its_start(tool, caplog):
+    """S13.27: that worker has never seen the file, and it has not yet tried to restart."""
+    tool.edit("_restart.REST_SECONDS = 3600\nif __file__.endswith('old.py'): os.remove(__file__)")
+    tool.queue.enqueue(job.bind("never"), delay=3600)
+    tool.queue.ensure_worker([sys.executable, shutil.copy(tool.script, tool.folder / "old.py"), "work"])
+    tool.edit()
+    assert (tool.run("new").version, caplog.messages) == (tool.version, [])
+
+
 def test_parallel_callers_replace_a_worker_that_has_a_lock_of_its_own(tool, make_queue, caplog):
     """S13.27: only the worker's own restart meets that lock."""
     tool.edit(OWN_LOCK)

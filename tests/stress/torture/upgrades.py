@@ -17,7 +17,7 @@ from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
 
-from durable_queue import BlockingQueue, DurableQueueError
+from durable_queue import BlockingQueue, DurableQueueError, QueueStateError
 from tests.blocking.tools import Tool, job
 from tests.docs.quiet import python_path
 
@@ -104,7 +104,7 @@ class Rounds:
     def finish(self):
         try:
             self.queues[0].wait_all(self.unfinished, timeout=STRANDED_AFTER)
-        except TimeoutError:
+        except (TimeoutError, QueueStateError):
             self.outcomes["stranded"] += 1
             self.add(self.queues[0])
             self.queues[0].wait_all(self.unfinished, timeout=STRANDED_AFTER)
