@@ -68,10 +68,10 @@ class Situation:
     Attributes:
         now: the time.
         run_state: what the queue is doing.
+        is_restarting: whether this is a background worker that stops because its files have changed.
         slots: the number of slots.
         free_slots: how many of them are free.
         running: the ids of the tasks that hold one.
-        is_restarting: whether this is a background worker that stops because its files have changed.
         overdue: those of them whose threads go on although their timeouts passed some seconds ago.
         overdue_slots: how many slots those hold. The tasks of a batched function share one.
         storage: the failure of the storage that concerns every task, or None.
@@ -87,10 +87,10 @@ class Situation:
 
     now: datetime
     run_state: RunState
+    is_restarting: bool = False
     slots: int
     free_slots: int
     running: Collection[str]
-    is_restarting: bool = False
     overdue: Collection[str] = ()
     overdue_slots: int = 0
     storage: ExplanationReason | None

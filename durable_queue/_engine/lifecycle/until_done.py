@@ -265,7 +265,10 @@ class UntilDone:
         return task.status is TaskStatus.RUNNING or (can_be_claimed(task) and not is_left)
 
     def _is_left_to_successor(self, task: StoredTask) -> bool:
-        """Whether a task is newer than this worker's code. It stays for any other, because a repair restarts it."""
+        """Whether a task is newer than this worker's code.
+
+        The worker stays for an older task that it passes over, because a repair of the tool then restarts the worker.
+        """
         return self._duty is not None and self._parts.passes_over(task) and self._duty.is_newer(task)
 
     async def _warn_of_schedules(self) -> None:
