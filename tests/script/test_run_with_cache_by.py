@@ -1,8 +1,10 @@
 """Under `run`, a completed call with `cache_by` is safe to repeat if its result is stored."""
 
+from contextlib import suppress
+
 import pytest
 
-from durable_queue import QueueStateError, TaskFailedError
+from durable_queue import QueueStateError, TaskFailedError, plan, run, task
 from tests.script import world
 
 SCRIPT = """
@@ -150,3 +152,26 @@ def f() -> None:
 """)
 
     assert edited(script(["bob"])).warnings == []
+
+
+@pytest.mark.parametrize("is_unfinished", [False, True])
+def test_a_migration_sends_no_mail_again(store, is_unfinished):
+    """S29.21, S30.4, S30.24."""
+
+    @task(type="send", cache_by=lambda address: address)
+    def before(address: str) -> None:
+        world.enter(address)
+
+    @task(type="send", cache_by=lambda to: to, version=2, migrate=lambda old, _: {"to": old["address"]})
+    def after(to: str) -> None:
+        world.enter(to)
+
+    world.broken.update(["bob"] * is_unfinished)
+    with suppress(TaskFailedError):
+        run([before.bind("ada"), before.bind("bob")], store, tasks=[before])
+    world.reset()
+    calls = [after.bind(one) for one in ("ada", "bob", "eve")]
+
+    assert plan(calls, store, tasks=[after])["send"].to_run == 1 + is_unfinished
+    run(calls, store, tasks=[after])
+    assert world.taken() == ["bob"] * is_unfinished + ["eve"]

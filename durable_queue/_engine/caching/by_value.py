@@ -6,12 +6,15 @@ where the rest of the cache would call the function again.
 
 The entry is made from the completed record, and not from what the function has returned. So it does not matter how the
 task has completed: by a return, by the report of a hand-off, or by an effect marker.
+
+A version that comes with `migrate` is about the stored form of the arguments, and not about the effect. So the entries
+of the earlier versions count then. A hit copies such an entry to the current version, where it outlasts `migrate`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from itertools import takewhile
 from typing import Any, NamedTuple
@@ -20,7 +23,7 @@ from durable_queue._caching.entries import Result, UnderEveryKey, entry_name, re
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine import notices
-from durable_queue._engine.caching.sentences import HAS_NEW_TASKS, PURGE_FORGETS_CALLS
+from durable_queue._engine.caching.sentences import EARLIER_VERSIONS_COUNT, HAS_NEW_TASKS, PURGE_FORGETS_CALLS
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.json_text import JsonText
@@ -37,10 +40,17 @@ _MARK = "cache_by"
 
 
 class IdentifiedCall(NamedTuple):
-    """A task for which `cache_by` has returned a value, and the name of its entry."""
+    """A task for which `cache_by` has returned a value.
+
+    Attributes:
+        task: its record.
+        name: that of its entry.
+        value: the stored form of that value.
+    """
 
     task: StoredTask
     name: str
+    value: str
 
 
 def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> IdentifiedCall | None:
@@ -66,7 +76,7 @@ def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> 
             f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
             "return something like a text, a number, or a tuple of these"
         ) from error
-    return IdentifiedCall(task, entry_name(task.type, task_type.version, _MARK, text))
+    return IdentifiedCall(task, entry_name(task.type, task_type.version, _MARK, text), text)
 
 
 def add_entry(tx: Transaction, name: str, task: StoredTask) -> None:
@@ -96,7 +106,7 @@ class ByValue:
 
     async def look_up(self, call: IdentifiedCall) -> Completed | None:
         """Return the outcome of a hit, or None; raise what `outcome_of` raises."""
-        entries = await self._with_retries("get_entries", lambda: self._entries([call.name]))
+        entries = await self._with_retries("get_entries", lambda: self._entries([call]))
         return self._hit(call, entries[call.name]) if entries else None
 
     def outcome_of(self, task: StoredTask, result: Result) -> Completed:
@@ -109,13 +119,28 @@ class ByValue:
         try:
             self._registry.decode_result(task.type, text, result.result_facts)
         except Exception as error:
-            raise _unusable(task, "does not fit the return annotation. Restore the annotation, or") from error
+            why = "does not fit the return annotation. Restore the annotation, or"
+            raise self._unusable(task, why) from error
         return Completed(result_text=text, result_facts=result.result_facts, skipped=True)
 
     def _hit(self, call: IdentifiedCall, entry: CacheEntry) -> Completed:
         if not (results := results_in(entry.text)):
-            raise _unusable(call.task, "cannot be read. If the call may be repeated,")
-        return self.outcome_of(call.task, results[0])
+            raise self._unusable(call.task, "cannot be read. If the call may be repeated,")
+        outcome = self.outcome_of(call.task, results[0])
+        if entry.name != call.name:
+            self._registry.types[call.task.type].notices.warn(EARLIER_VERSIONS_COUNT)
+            outcome.entry = entry._replace(name=call.name)
+        return outcome
+
+    def _unusable(self, task: StoredTask, why: str) -> PayloadError:
+        way_out = (
+            "increase version= to call the function again for every value of cache_by"
+            if self._registry.types[task.type].migrate is None
+            else "let cache_by return another value to call the function again; with migrate=, a new version does not"
+        )
+        return PayloadError(
+            f"this call of {task.type!r} has completed before, and its stored result {why} {way_out}"
+        )
 
     def may_hit(self, task: StoredTask) -> bool:
         """Whether a ready task can be judged without an attempt, and has not just missed."""
@@ -127,7 +152,7 @@ class ByValue:
     async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
         """Return the outcomes of the first tasks that are hits. An error is left to the attempt of its task."""
         calls = {task.id: self._call_or_none(task) for task in takewhile(self.may_hit, tasks)}
-        entries = await self._entries(call.name for call in calls.values() if call)
+        entries = await self._entries([call for call in calls.values() if call])
         outcomes = {}
         for task_id, call in calls.items():
             if call is not None and call.name in entries:
@@ -169,7 +194,7 @@ class ByValue:
 
         A task whose entry cannot be looked for counts too, as after one of its parameters has been renamed.
         """
-        names, unknown = {}, set()
+        calls, unknown = {}, set()
         for task in tasks:
             if (task_type := self._registry.types[task.type]).cache_by is None:
                 continue
@@ -177,24 +202,31 @@ class ByValue:
                 results = await results_of(task) if task.takes_outputs else None
                 with notices.muted():
                     if call := identify(task, task_type, results):
-                        names[task.id] = call.name
+                        calls[task.id] = call
             except (PayloadError, TaskNotFoundError):
                 unknown.add(task.id)
-        entries = await self._entries(names.values()) if names else {}
-        return unknown | {task_id for task_id, name in names.items() if name in entries}
+        entries = await self._entries(calls.values()) if calls else {}
+        return unknown | {task_id for task_id, call in calls.items() if call.name in entries}
 
-    def _entries(self, names: Iterable[str]) -> Awaitable[dict[str, CacheEntry]]:
-        return self._storage.get_entries(UnderEveryKey(names))
+    async def _entries(self, calls: Collection[IdentifiedCall]) -> dict[str, CacheEntry]:
+        """Return the entry that counts for each call, by the call's name. It may be that of an earlier version."""
+        found = dict(await self._storage.get_entries(UnderEveryKey(call.name for call in calls)))
+        wanted = {
+            name: call.name for call in calls if call.name not in found for name in self._earlier_names(call)
+        }
+        if wanted:
+            earlier = await self._storage.get_entries(UnderEveryKey(wanted))
+            # The latest version comes last, and so replaces the others.
+            found.update((wanted[name], earlier[name]) for name in wanted if name in earlier)
+        return found
+
+    def _earlier_names(self, call: IdentifiedCall) -> list[str]:
+        task_type = self._registry.types[call.task.type]
+        versions = range(1, task_type.version) if task_type.migrate is not None else ()
+        return [entry_name(task_type.name, version, _MARK, call.value) for version in versions]
 
     def _call_or_none(self, task: StoredTask, results: Results | None = None) -> IdentifiedCall | None:
         # The hooks of the application can raise anything.
         with suppress(Exception):
             return identify(task, self._registry.types[task.type], results)
         return None
-
-
-def _unusable(task: StoredTask, why: str) -> PayloadError:
-    return PayloadError(
-        f"this call of {task.type!r} has completed before, and its stored result {why} increase version= to call the "
-        "function again for every value of cache_by"
-    )

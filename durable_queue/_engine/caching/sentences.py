@@ -183,6 +183,12 @@ HAS_NEW_TASKS = Notice(
     "If it has no effect of its own, remove its cache_by",
 )
 
+EARLIER_VERSIONS_COUNT = Notice(
+    "cache: earlier version",
+    "{} has migrate=, so it skips the calls that have completed under an earlier version; "
+    "if they are meant to run again, let cache_by return another value",
+)
+
 PURGE_FORGETS_CALLS = Notice(
     "purge",
     "purge has deleted the cached results of that age. If any of them belonged to {}, which has cache_by, an equal "

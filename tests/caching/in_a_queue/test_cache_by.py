@@ -351,3 +351,40 @@ async def test_what_cannot_work_is_refused(make_queue):
         make_queue().register(Work, cache_by=lambda work: work)
     with pytest.raises(TypeError, match="has cache_by, and this storage does not declare"):
         make_queue(storage=ThirteenMethodStorage(), tasks=[sender()])
+
+
+def unchanged(payload, version):
+    return payload
+
+
+@pytest.mark.parametrize("takes_output", [False, True])
+@pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
+async def test_with_migrate_the_calls_of_earlier_versions_count(start, caplog, takes_output, keys):
+    """S29.21: the latest one gives the result, and the hit outlasts `migrate`."""
+    options = {"encryption": keys}
+    first, second = sender(), sender(version=2)
+    await start(first, first.bind("ada", "first"), first.bind("bob", "first"), **options)
+    await start(second, second.bind("bob", "second"), **options)
+    calls.clear()
+
+    for send, lines in (sender(version=4, migrate=unchanged), 1), (sender(version=4), 0):
+        caplog.clear()
+        made = [send.bind(same.bind(one).output if takes_output else one) for one in ("ada", "bob", "eve")]
+        assert [one.result for one in await start(send, *made, **options)] == ["first", "second", "old"]
+        assert calls == ["eve"]
+        assert ["have completed under an earlier version" in one for one in caplog.messages] == [True] * lines
+
+
+async def test_with_migrate_the_error_of_an_unusable_result_names_another_value(start):
+    """S29.22: a higher version would not help."""
+    send = sender()
+    await start(send, send.bind("ada"))
+
+    @task(type="send", cache_by=lambda address: address, version=2, migrate=unchanged)
+    async def counting(address: str, host: str = "old") -> int:
+        return 1
+
+    [failed] = await start(counting, counting.bind("ada"))
+
+    assert "let cache_by return another value" in failed.last_failure.error
+    assert "increase version" not in failed.last_failure.error
