@@ -283,20 +283,25 @@ class TaskCancelledError(DurableQueueError):
     """The task was cancelled on request. A task may also raise this error to cancel itself."""
 
 
+_UNIX_TIMES_ABOVE = 1e9
+"""As a length this is 31 years, and as a time it lies in 2001."""
+
+
 class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
     """Raise this in a task when a server asks for a pause, as with the status 429.
 
     No call of the function starts until the pause has ended. With `limit_by`, only the calls of the same key wait.
     The attempt fails and uses up a retry, so the function needs `retries`. `retry_if` and `retry_delay` are not asked.
+    A task that is throttled again uses up no further retry, until ten pauses in a row have helped no throttled task.
 
     Args:
-        seconds: a number, a timedelta, or the text of a ``Retry-After`` header, which may be an HTTP date. The pause is
-            the wait of the retry policy if this is None, an unreadable text, a past date or the text "0".
-            The number 0 gives no pause.
+        seconds: a number, a timedelta, or the text of a ``Retry-After`` header, which may be an HTTP date. A number
+            above 10⁹ is a Unix time. The pause is the wait of the retry policy if this is None, an unreadable text, a
+            past time, negative, or the text "0". The number 0 gives no pause.
 
     Attributes:
-        seconds: the length of the pause; None if it was given as a date, or is left to the policy.
-        timestamp: the POSIX time of that date; otherwise None.
+        seconds: the length of the pause; None if it was given as a date or a Unix time, or is left to the policy.
+        timestamp: the Unix time at which the pause ends, if that was given; otherwise None.
 
     Raises:
         TypeError: `seconds` is of another type.
@@ -311,14 +316,19 @@ class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
             self.seconds = _seconds_in(seconds)
             self.timestamp = _timestamp_in(seconds) if self.seconds is None else None
         elif isinstance(seconds, timedelta):
-            self.seconds = max(0.0, seconds.total_seconds())
+            self.seconds = seconds.total_seconds()
         elif hasattr(seconds, "__float__") and seconds is not None:
-            self.seconds = None if math.isnan(seconds) else max(0.0, float(seconds))
+            self.seconds = float(seconds)
         elif seconds is not None:
             raise TypeError(
                 "RetryAfter takes a number of seconds, a timedelta or the text of the header, "
                 f"not {type(seconds).__name__}"
             )
+        if self.seconds is None or math.isnan(self.seconds) or self.seconds < 0:
+            # A time that seems to have passed is most likely due to a clock that is ahead of the server's.
+            self.seconds = None
+        elif _UNIX_TIMES_ABOVE < self.seconds < math.inf and not isinstance(seconds, timedelta):
+            self.seconds, self.timestamp = None, self.seconds
         super().__init__(self.seconds)
 
     def __str__(self) -> str:

@@ -50,6 +50,7 @@ class Failed:
         is_refused: whether `retry_if` has refused a retry.
         is_unmatched: whether the type has `defer_on`, and that has not matched the handler's error.
         retry_at: the end of the pause that `RetryAfter` has asked for, which takes the place of `delay`; or None.
+        keeps_retry: whether the task is due again at `retry_at` without using up an attempt.
     """
 
     failure: TaskFailure
@@ -61,6 +62,7 @@ class Failed:
     is_refused: bool = attrs.field(default=False, eq=False)
     is_unmatched: bool = attrs.field(default=False, eq=False)
     retry_at: datetime | None = None
+    keeps_retry: bool = False
 
     __getstate__ = state_of
     __setstate__ = unpickle

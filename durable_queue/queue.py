@@ -449,9 +449,10 @@ class DurableQueue(QueueBase):
             rate_limit: how often tasks of this function may start. ``RateLimit(10, per=1)`` allows ten starts a second.
                 For a limit that several functions share, see `add_rate_limit`.
             limit_by: a function that takes some of the task's arguments by name, such as ``lambda host: host``.
-                `max_concurrent` and `rate_limit` then apply separately to each value that it returns. It may return any
-                value that can be stored, or None for no limit. It gets the default of an argument that the call leaves
-                out. For a task class, it gets the instance. All tasks for which it raises share one count.
+                `max_concurrent`, `rate_limit`, the pause of `RetryAfter` and the calls of `batched` are then separate
+                for each value that it returns. It may return any value that can be stored, or None for no limit. It
+                gets the default of an argument that the call leaves out. For a task class, it gets the instance. All
+                tasks for which it raises share one count.
             requires: the names of the gates that must be open before a task starts. A gate stands for an outside
                 condition, such as being online. See `add_gate`.
             defer_on: a dict from exception classes to names of gates. Such an exception closes the gate, and the task

@@ -52,6 +52,7 @@ _OPTIONAL_FIELDS = {
     "limit_key": (None, "For limit_by, the queue decodes the arguments of each ready task again"),
     "last_failure.kind": (None, "The queue has to guess where a failure came from"),
     "last_failure.error_class": (None, "A failure does not name the module of its error"),
+    "last_failure.is_throttled": (False, "Each RetryAfter uses up a retry"),
 }
 """What comes back if an adapter drops the field, and what its users lose."""
 
@@ -294,7 +295,12 @@ class RecordsArea(ContractBase):
     async def test_an_optional_field_comes_back(self, open_storage: OpenStorage, field: str) -> None:
         """C2.1: a field that an adapter may drop comes back either as it was stored or with its default."""
         failure = TaskFailure(
-            error="", error_type="OSError", failed_at=T0, kind="error", error_class="builtins.OSError"
+            error="",
+            error_type="OSError",
+            failed_at=T0,
+            kind="error",
+            error_class="builtins.OSError",
+            is_throttled=True,
         )
         task = make_task(attempts_reset=True, is_replacing=True, limit_key="host", last_failure=failure)
         default, loss = _OPTIONAL_FIELDS[field]

@@ -104,7 +104,9 @@ def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: floa
         return transitions.cancel(task, at, outcome.failure)
     if outcome.interruption is not None and outcome.interruption.allows_another(task):
         return _requeue(transitions.count_interruption(task), at, outcome.failure, None)
-    if not outcome.may_retry or task.attempts >= task.retry_policy.max_attempts:
+    if outcome.keeps_retry:
+        task = changed(task, attempts=task.attempts - 1, attempts_reset=True)
+    elif not outcome.may_retry or task.attempts >= task.retry_policy.max_attempts:
         return transitions.fail(task, outcome.failure, at)
     if outcome.retry_at is not None:
         # Not counted from this write, so that the task is due when its pause ends and keeps its place in the order.

@@ -16,6 +16,7 @@ from durable_queue.errors import (
     DecryptionError,
     DependencyFailedError,
     FailureKind,
+    RetryAfter,
     TaskCancelledError,
     TaskExpiredError,
     TaskInterruptedError,
@@ -71,6 +72,7 @@ def failure_of(
         attempt=attempt,
         kind=kind,
         error_class=storable(f"{type(error).__module__}.{type(error).__qualname__}", ERROR_TEXT_LIMIT),
+        is_throttled=is_all(error, RetryAfter),
     )
 
 

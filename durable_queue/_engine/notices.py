@@ -202,6 +202,22 @@ def retry_delay_has_raised(error: type) -> Notice:
     )
 
 
+def has_no_retries(*, is_pause: bool, runs_once: bool) -> Notice:
+    """For a failed task whose function seems to expect retries; `runs_once` if it has ``rerun_interrupted=False``."""
+    advice = "add retries= or retry_policy="
+    if runs_once:
+        advice += ", but only if the call is safe to repeat: a crash then repeats it, despite rerun_interrupted=False"
+    if is_pause:
+        return Notice(
+            "pause without retries",
+            f"a task of {{}} has raised RetryAfter and has no retries, so it has failed; {advice}",
+        )
+    return Notice(
+        "no retries",
+        f"a task of {{}} has failed and has no retries, so its retry_if or retry_delay has no effect; {advice}",
+    )
+
+
 def keeps_stored_retries(stored: int, declared: int) -> Notice:
     """For a task that was run again, and has had fewer attempts than its type would give a new one."""
     retries = "endless retries" if declared == ENDLESS else declared - 1
@@ -397,17 +413,6 @@ ZONE_IS_LOST = Notice(
     "time zone",
     "a datetime in the arguments or the result of {} arrives in UTC, where its hour or its date may differ; "
     "convert it first with .astimezone(UTC). If the local time matters, also pass its time zone and convert it back",
-)
-
-NO_RETRIES = Notice(
-    "no retries",
-    "a task of {} has failed and has no retries, so its retry_if or retry_delay has no effect; "
-    "add retries= or retry_policy=",
-)
-
-PAUSE_WITHOUT_RETRIES = Notice(
-    "pause without retries",
-    "a task of {} has raised RetryAfter and has no retries, so it has failed; add retries= or retry_policy=",
 )
 
 OUTLASTS_TIMEOUT = Notice(

@@ -9,7 +9,7 @@ import attrs
 from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
 from durable_queue._engine.limits.limiter import Limiter
-from durable_queue._engine.notices import NO_RETRIES, PAUSE_WITHOUT_RETRIES, keeps_stored_retries
+from durable_queue._engine.notices import has_no_retries, keeps_stored_retries
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
@@ -53,7 +53,8 @@ def handler_outcome(
             limiter.close_gate(gate, task)
         outcome = GateClosed(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
     else:
-        outcome = failed_outcome(task, task_type, original, at=at, duration=duration)
+        keeps_retry = is_all(original, RetryAfter) and limiter.keeps_retry(task)
+        outcome = failed_outcome(task, task_type, original, at=at, duration=duration, keeps_retry=keeps_retry)
         if task_type.defer_on:
             outcome = attrs.evolve(outcome, is_unmatched=True)
     if isinstance(error, RaisedElsewhere):
@@ -71,6 +72,7 @@ def failed_outcome(
     kind: FailureKind = "error",
     may_retry: bool = True,
     duration: timedelta | None = None,
+    keeps_retry: bool = False,
 ) -> Failed:
     """Return the outcome of an error, consulting the type's `retry_if` and `retry_delay`.
 
@@ -82,6 +84,7 @@ def failed_outcome(
         kind: where the error comes from.
         may_retry: False where the cause rules a retry out.
         duration: how long the attempt took; None where it was not measured.
+        keeps_retry: what `Limiter.keeps_retry` has answered, for a `RetryAfter`.
     """
     cancels = is_all(error, TaskCancelledError)
     # Describe a group by its first error that is neither a cancellation nor mapped to a gate.
@@ -96,10 +99,11 @@ def failed_outcome(
     delay, is_refused = None, False
     may_retry = may_retry and not cancels
     retry_at = end_of_pause(task, error, at) if is_all(error, RetryAfter) else None
-    has_no_retries = may_retry and task.retry_policy.max_attempts == 1
-    if has_no_retries and task_type and (retry_at or task_type.lacks_retries):
-        task_type.notices.warn(PAUSE_WITHOUT_RETRIES if retry_at else NO_RETRIES)
-    if task.attempts >= task.retry_policy.max_attempts:
+    has_one_attempt = may_retry and task.retry_policy.max_attempts == 1 and not keeps_retry
+    if has_one_attempt and task_type and (retry_at or task_type.lacks_retries):
+        runs_once = task_type.signature is not None and task_type.rerun_interrupted is False
+        task_type.notices.warn(has_no_retries(is_pause=retry_at is not None, runs_once=runs_once))
+    if task.attempts >= task.retry_policy.max_attempts and not keeps_retry:
         if may_retry and task_type is not None:
             _warn_of_stored_retries(task, task_type)
         may_retry = False
@@ -116,6 +120,7 @@ def failed_outcome(
         is_refused=is_refused,
         duration=duration,
         retry_at=retry_at,
+        keeps_retry=keeps_retry,
     )
 
 

@@ -2,13 +2,18 @@
 
 A wait begins with a call that is not full and has taken all ready tasks. To the claims it is a rate that is used up.
 It ends early where it could bring no further item.
+
+A full call starts at once, and the wait goes on. Otherwise the few items that arrive during that call would make a
+short call of their own.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 from datetime import timedelta
+from typing import Protocol
 
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.limits.rates import microseconds
@@ -22,15 +27,30 @@ WAIT_NAME = "wait of @batched"
 """The name of the rate that an explanation shows."""
 
 
+class ReadyItems(Protocol):
+    """The ready tasks of the functions that wait."""
+
+    def key_of(self, task: StoredTask) -> object:
+        """Return what stands for the call that a task would join."""
+
+    def full_calls(self, name: str) -> AbstractSet[object]:
+        """Return the keys for which a function has the ready tasks of a full call."""
+
+    def forget(self, name: str) -> None:
+        """Stop counting the tasks of a function."""
+
+
 class BatchWaits:
     """The waits of one queue.
 
     Attributes:
         until: by the name of a function, when its wait ends, in `microseconds`.
+        items: counts the ready tasks; None until the queue has its consumer's half.
     """
 
     def __init__(self, clock: QueueClock) -> None:
         self.until: dict[str, int] = {}
+        self.items: ReadyItems | None = None
         self._clock = clock
         self._is_default: dict[str, bool] = {}
         self._finishers = 0
@@ -45,6 +65,23 @@ class BatchWaits:
     def end(self, name: str) -> None:
         """Let the next call of a function start."""
         self.until.pop(name, None)
+        if self.items is not None:
+            self.items.forget(name)
+
+    def end_past_ones(self) -> None:
+        """Forget the waits whose time is over."""
+        now = microseconds(self._clock)
+        for name in [name for name, until in self.until.items() if until <= now]:
+            self.end(name)
+
+    def call_of(self, task: StoredTask) -> object:
+        """Return what stands for the call that a task of a waiting function would join."""
+        return None if self.items is None else self.items.key_of(task)
+
+    def has_full_call(self, name: str, task: StoredTask | None, *, without: AbstractSet[object]) -> bool:
+        """Whether the ready tasks of a function fill a call, other than some; with a task, the call of that task."""
+        calls = self.items.full_calls(name) - without if self.items is not None else ()
+        return bool(calls) and (task is None or self.call_of(task) in calls)
 
     def end_for_successors(self, tx: Transaction, concluded: Iterable[StoredTask]) -> None:
         """End the wait of a function if the outcomes of its tasks have made the next one ready, as with `in_order`.

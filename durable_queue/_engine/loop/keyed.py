@@ -44,7 +44,7 @@ class KeyedReady:
         self.lines = lines
         self.lanes: dict[str, Lanes] = {}
         self.walked: dict[str, dict[ReadyKey, str]] = {}
-        self._registrations = 0
+        self._registrations = self._early_ends = 0
         self._latest = EPOCH
         self._has_index: bool | None = None
         self._written: str | None = None
@@ -80,6 +80,10 @@ class KeyedReady:
     def claims(self, tx: Transaction, limits: ClaimLimits) -> KeyedClaims:
         """Return these tasks as one transaction sees them."""
         self._drop_if_outdated(tx.now)
+        if (early_ends := limits.count_early_ends()) != self._early_ends:
+            # The lane of a paused key rests until the time that the pause had then.
+            self._early_ends = early_ends
+            self.lanes.clear()
         return KeyedClaims(self, tx, limits)
 
     def remember_walk(self, name: str, keys: dict[ReadyKey, str]) -> None:

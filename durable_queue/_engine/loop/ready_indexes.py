@@ -30,6 +30,7 @@ from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.limits.rates import microseconds
 from durable_queue._engine.loop.keyed import KeyedReady
 from durable_queue._engine.loop.slots import Slots
+from durable_queue._engine.loop.waiting_items import WaitingItems
 from durable_queue._engine.registry.registry import Registry
 from durable_queue.clock import EPOCH, QueueClock
 from durable_queue.storage._boundary import StorageBoundary
@@ -37,7 +38,10 @@ from durable_queue.tasks import StoredTask
 
 
 class ReadyIndexes:
-    """Owns the indexes of ready tasks. A claim searches them through `cache`, `keyed`, `precedence` and `lines`."""
+    """Owns the indexes of ready tasks. A claim searches them through `cache`, `keyed`, `precedence` and `lines`.
+
+    `items` counts the ready tasks of the batched functions that wait.
+    """
 
     def __init__(
         self, storage: StorageBoundary, clock: QueueClock, registry: Registry, limiter: Limiter, slots: Slots
@@ -52,6 +56,8 @@ class ReadyIndexes:
             runs_alone=limiter.runs_alone,
             interruption_of=registry.interruption_of,
         )
+        self.items = limiter.waits.items = WaitingItems(limiter.waits, registry, slots, self.keyed.known)
+        self._waits = limiter.waits
         self._clock = clock
         self._latest = EPOCH
 
@@ -63,6 +69,8 @@ class ReadyIndexes:
             self.lines.observe(tx)
         if self.keyed.types:
             self.keyed.observe(tx)
+        if self._waits.until:
+            self.items.observe(tx)
         if not tx.records:
             return False
         return self.precedence.holds_back or (bool(self.lines.waiters) and self.lines.first_open is not None)
@@ -81,6 +89,7 @@ class ReadyIndexes:
         """Have the next claim find the tasks that others have inserted. The known waits still hold."""
         self.cache.clear()
         self.keyed.expect_arrivals()
+        self.items.expect_arrivals()
 
     def note_failed_write(self) -> None:
         """Drop what was read ahead. Whatever the write turns out to have stored is given to `observe`."""
@@ -88,7 +97,7 @@ class ReadyIndexes:
 
     def clear(self) -> None:
         """Drop everything, because any stored task may have changed unseen."""
-        for index in self.cache, self.keyed, self.lines, self.precedence:
+        for index in self.cache, self.keyed, self.lines, self.precedence, self.items:
             index.clear()
 
     def _leave_out(self, waiter: Waiter) -> None:

@@ -145,6 +145,8 @@ class Retry(Operation[str]):
     def written(self, parts: Parts) -> None:
         if self.fresh:
             parts.slots.notify_cancelled(parts.slots.attempts)
+        if not self.keeps_time:
+            parts.limiter.end_pause(self.task_id)
 
 
 async def _retry_many(
@@ -265,6 +267,8 @@ class Reschedule(Operation[str]):
 
     def written(self, parts: Parts) -> None:
         parts.timers.forget_next_due()
+        if self.delay == timedelta(0) or (self.run_at is not None and self.run_at <= parts.clock.now()):
+            parts.limiter.end_pause(self.task_id)
 
 
 @attrs.define(repr=False, eq=False)

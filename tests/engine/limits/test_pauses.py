@@ -95,6 +95,12 @@ async def test_no_call_of_the_function_starts_until_the_pause_has_ended(queue, c
         ("Fri, 31 Dec 9999 23:59:59 GMT", 365 * DAY),
         *((one, HOUR) for one in (None, math.nan, "", "soon", "0", "-5", "inf", "1, 2", "31 Feb 2030 00:00")),
         (format_datetime(FAKE_START, usegmt=True), HOUR),
+        (IN_A_MINUTE.timestamp(), MINUTE),
+        (str(int(IN_A_MINUTE.timestamp())), MINUTE),
+        (10**9, 365 * DAY),
+        (10**9 + 1, HOUR),
+        (40 * 365 * DAY, 365 * DAY),
+        *((one, HOUR) for one in (-3, -0.001, -math.inf, -SECOND)),
     ],
     ids=lambda value: str(value)[:30],
 )
@@ -120,7 +126,7 @@ async def test_the_pause_that_is_left_to_the_policy_grows_with_the_attempts(queu
 
 
 @memory_only
-@pytest.mark.parametrize("given", [0, -3, -SECOND])
+@pytest.mark.parametrize("given", [0, 0 * SECOND])
 async def test_a_number_can_ask_for_no_wait(queue, given):
     """S14.17: the retries bound it."""
     assert_task(
@@ -137,7 +143,7 @@ def test_another_type_is_refused(given):
         RetryAfter(given)
 
 
-@pytest.mark.parametrize("given", [30, None, "Wed, 21 Oct 2099 07:28:00 GMT"])
+@pytest.mark.parametrize("given", [30, None, 2e9, "Wed, 21 Oct 2099 07:28:00 GMT"])
 def test_a_pickle_keeps_the_pause(given):
     error = RetryAfter(given)
     copy = pickle.loads(pickle.dumps(error))
@@ -146,9 +152,9 @@ def test_a_pickle_keeps_the_pause(given):
 
 
 async def test_with_limit_by_only_the_key_of_the_task_waits(queue, clock):
-    """S14.16: the tasks for which `limit_by` returns None count as one key."""
+    """S14.16: the tasks for which `limit_by` returns None count as one key. S14.10: it needs no limit."""
     server = Server({10: RetryAfter(60), 0: RetryAfter(120)})
-    queue.register(Work, server, retries=1, max_concurrent=1, limit_by=lambda work: work.n // 10 or None)
+    queue.register(Work, server, retries=1, limit_by=lambda work: work.n // 10 or None)
     _, waiting, *_ = await queue.enqueue_all([Work(n) for n in (10, 11, 0, 1, 20, 21)])
     await run_all(queue)
     assert server.calls == [10, 0, 20, 21]
@@ -257,6 +263,23 @@ async def test_a_function_without_retries_fails_with_a_warning_and_still_pauses(
 
 
 @memory_only
+@pytest.mark.parametrize("error", [RetryAfter(0), OSError()])
+@pytest.mark.parametrize("reruns", [None, False])
+async def test_the_advice_to_add_retries_names_its_price(make_queue, caplog, error, reruns):
+    """S14.17."""
+
+    @task(rerun_interrupted=reruns, retry_delay=1)
+    async def pay() -> None:
+        raise error
+
+    async with make_queue(tasks=[pay]) as queue:
+        await queue.wait(await queue.enqueue(pay.bind()))
+
+    [advice] = [line for line in caplog.messages if "add retries=" in line]
+    assert ("a crash then repeats it" in advice) == (reruns is False)
+
+
+@memory_only
 async def test_the_last_attempt_fails_without_that_warning(queue, caplog):
     """S14.17."""
     assert_task(await outcome(queue, raising(RetryAfter(0)), retries=1), "failed", attempts=2)
@@ -335,7 +358,7 @@ async def test_ended_pauses_are_forgotten(queue, clock, monkeypatch):
         await queue.enqueue(Work(number))
         await advance(queue, clock, SECOND)
 
-    assert len(engine_of(queue).limiter.pauses._pauses) <= 4
+    assert len(engine_of(queue).limiter.pauses._servers) <= 4
 
 
 @memory_only

@@ -61,9 +61,10 @@ class Shop:
         return self.calls
 
     async def stall(self, calls=1):
-        """Start the queue, and return when so many calls wait."""
+        """Start the queue if it is idle, and return when so many calls wait."""
         self.may_return.clear()
-        await self.queue.start()
+        if self.queue.run_state.value == "idle":
+            await self.queue.start()
         await eventually(lambda: len(self.calls) >= calls)
         await settle()
 

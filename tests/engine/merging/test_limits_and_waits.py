@@ -70,7 +70,7 @@ async def test_the_first_call_goes_at_once_and_the_next_waits(new_shop, clock):
     shop = new_shop(3, wait=5)
     await shop.add([1])
     assert await shop.run() == [[1]]
-    ids = await shop.add([2]) + await shop.add([3, 4, 5, 6, 7, 8])
+    ids = await shop.add([2]) + await shop.add([3])
     clock.advance(4)
 
     assert await shop.run() == [[1]]
@@ -78,7 +78,7 @@ async def test_the_first_call_goes_at_once_and_the_next_waits(new_shop, clock):
     assert (reason.kind, (reason.until - clock.now()).total_seconds()) == (ReasonKind.RATE, 1)
 
     clock.advance(1)
-    assert await shop.run() == [[1], [2, 3, 4], [5, 6, 7], [8]]
+    assert await shop.run() == [[1], [2, 3]]
 
 
 @atomic_only
@@ -285,3 +285,12 @@ async def test_a_function_that_was_replaced_gets_no_further_items(new_shop, flak
     look_up.release()
 
     assert await shop.run() == [[0]]
+
+
+@memory_only
+async def test_limit_by_without_a_limit_gives_each_key_its_own_calls(new_shop):
+    """S14.10, S35.2."""
+    shop = new_shop(9, limit_by=lambda numbers: numbers % 2)
+    await shop.add(range(4))
+
+    assert await shop.run() == [[0, 2], [1, 3]]

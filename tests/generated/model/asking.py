@@ -27,8 +27,9 @@ SUITS: dict[str, Callable[[Item], object]] = {
     "held": lambda item: item.is_active and item.held,
     "expiring": lambda item: item.is_active and item.expires,
     "planned": lambda item: item.every,
+    "throttled": lambda item: item.reason == "RetryAfter",
 }
-"""For each of `changes.TARGETS`, the tasks that it means."""
+"""For each target of a `Move`, the tasks that it means."""
 
 
 async def enqueue(side: Side, call: Call, plan: Plan, way: Way, *, is_stopped: bool) -> None:

@@ -67,6 +67,8 @@ class ChangingOracle(Oracle):
             return self._add_extra_run(item, extra_id)
         if at is not None:
             self._move(item, max(at, self.now))
+            if at <= self.now:
+                self.end_pause(task_id)
         if priority is not None:
             old = item.node.priority or 0
             for one in (item, *self._below([item])):

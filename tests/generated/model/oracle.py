@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from hashlib import blake2b
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 
@@ -213,6 +213,14 @@ class Item:
         return self.status == "running" and self.reference is None
 
 
+class Pause(NamedTuple):
+    """The value of `Oracle.elapsed` and the time at which a pause ends, and the tasks that have asked for it."""
+
+    elapsed: timedelta
+    ends_at: datetime
+    asked_by: frozenset[str]
+
+
 class Oracle:
     """The tasks of one queue.
 
@@ -228,7 +236,8 @@ class Oracle:
         events: what is announced, as names of events and ids, in an order that fits.
         sees_first_line: whether the holder of a key is sought only in the line that begins with its oldest task.
         elapsed: the time that has passed, whatever the clock was set to (S12.4).
-        pauses: by type and lane, the value of `elapsed` at which the pause of a `RetryAfter` ends or has ended.
+        pauses: by type and lane, the latest pause of a `RetryAfter`.
+        kept_retries: how many throttled attempts have used up no retry in this queue.
     """
 
     def __init__(
@@ -241,7 +250,8 @@ class Oracle:
         self.left_to_successor: set[str] = set()
         self.is_gate_open = True
         self.elapsed = timedelta(0)
-        self.pauses: dict[tuple[str, str | None], timedelta] = {}
+        self.pauses: dict[tuple[str, str | None], Pause] = {}
+        self.kept_retries = 0
         self._rated_starts: list[timedelta] = []
         self._slots = slots
         self._is_prompt = is_prompt
@@ -278,7 +288,7 @@ class Oracle:
         """Return when something may happen next by itself."""
         times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
         times += [self.now + (start + RATE_SPAN - self.elapsed) for start in self._rated_starts]
-        times += [self.now + (end - self.elapsed) for end in self.pauses.values()]
+        times += [self._end_of(pause) for pause in self.pauses.values()]
         times += [self.now + (self._makes_up_from - self.elapsed)] if self._after_expired else []
         return min((time for time in times if time is not None and time > self.now), default=None)
 
@@ -289,8 +299,18 @@ class Oracle:
         return end if is_waited_for and item not in self._overdue() else None
 
     def _end_of_pause(self, node: Node) -> datetime:
-        """S14.16: by the monotonic clock, so it moves when the clock is set."""
-        return self.now + (self.pauses.get((node.type, node.lane), self.elapsed) - self.elapsed)
+        pause = self.pauses.get((node.type, node.lane))
+        return self.now if pause is None else self._end_of(pause)
+
+    def _end_of(self, pause: Pause) -> datetime:
+        """S14.16: by whichever clock gets there first."""
+        return min(self.now + (pause.elapsed - self.elapsed), pause.ends_at)
+
+    def end_pause(self, task_id: str) -> None:
+        """S14.19."""
+        for owner, pause in self.pauses.items():
+            if task_id in pause.asked_by and self._end_of(pause) > self.now:
+                self.pauses[owner] = Pause(self.elapsed, self.now, frozenset())
 
     # What callers do.
 
@@ -755,6 +775,12 @@ class Oracle:
         return sum(item.is_active for item in items)
 
     def retry(self, task_id: str, **options: Any) -> str:
+        """S6.7, S14.19: a retry by its id."""
+        self._retry_now(task_id, **options)
+        self.end_pause(task_id)
+        return task_id
+
+    def _retry_now(self, task_id: str, **options: Any) -> None:
         """S6.7: a task that a caller has cancelled starts at once, and so do the inputs that have its time."""
         item = self._known(task_id)
         is_by_caller = (item.status, item.reason) == ("cancelled", "TaskCancelledError")
@@ -765,7 +791,6 @@ class Oracle:
             item.due = None
             for one in self._below([item], lambda one: one.is_active):
                 one.due = None if one.has_turn_time and one.waits_for_turn else one.due
-        return task_id
 
     def _retry(
         self,
@@ -978,7 +1003,7 @@ class Oracle:
             elif _dead_reason(self.items[task_id]) == reason:
                 before, announced = self.saved(), len(self.events)
                 try:
-                    self.retry(task_id, dependents=dependents, without=outdated)
+                    self._retry_now(task_id, dependents=dependents, without=outdated)
                     replayed += 1
                 except RefusedError:
                     self.go_back(before, announced)
@@ -1070,7 +1095,7 @@ class Oracle:
             item.result = f"{SECRET} reported"
             self._end(item, "completed")
         elif pause:
-            self._fail(item, "RetryAfter", self._begin_pause(item.node, pause))
+            self._fail(item, "RetryAfter", self._begin_pause(item, pause))
         else:
             self._fail(item, "HandOffError")
         return True
@@ -1085,7 +1110,7 @@ class Oracle:
         reason, wait = "ValueError", None
         if how in PAUSES:
             # The pause begins whatever becomes of the task.
-            how, reason, wait = "raise", "RetryAfter", self._begin_pause(item.node, how)
+            how, reason, wait = "raise", "RetryAfter", self._begin_pause(item, how)
         if was_resumed and how == "raise":
             self._requeue(item)
             return
@@ -1116,11 +1141,15 @@ class Oracle:
         else:
             self.events.append(("TaskHandedOff", item.id))
 
-    def _begin_pause(self, node: Node, how: str) -> timedelta:
+    def _begin_pause(self, item: Item, how: str) -> timedelta:
         """S14.16, S14.17: return the length of this pause, which does not end a longer one."""
-        wait = node.wait if PAUSES[how] is None else timedelta(seconds=PAUSES[how])
-        owner = node.type, node.lane
-        self.pauses[owner] = max(self.elapsed + wait, self.pauses.get(owner, self.elapsed))
+        wait = item.node.wait if PAUSES[how] is None else timedelta(seconds=PAUSES[how])
+        owner, end = (item.node.type, item.node.lane), self._end_of_pause(item.node)
+        pause = Pause(self.elapsed + wait, self.now + wait, frozenset([item.id]))
+        if end > self.now:
+            longer = pause if pause.ends_at > end else self.pauses[owner]
+            pause = longer._replace(asked_by=self.pauses[owner].asked_by | {item.id})
+        self.pauses[owner] = pause
         return wait
 
     def _add_tasks(self, item: Item, how: str, plan: Plan) -> None:
@@ -1214,6 +1243,7 @@ class Oracle:
         self._newest.clear()
         self._rated_starts.clear()
         self.pauses.clear()
+        self.kept_retries = 0
         self._after_expired.clear()
 
     def crash(self) -> None:
@@ -1589,7 +1619,10 @@ class Oracle:
         return was_resumed
 
     def _fail(self, item: Item, reason: str, wait: timedelta | None = None) -> None:
-        """S5.2, S14.17: without a `wait`, the retry has that of the policy."""
+        """S5.2, S14.17, S14.18: without a `wait`, the retry has that of the policy."""
+        if reason == item.reason == "RetryAfter" and item.attempts > 1 and not item.asked_to_stop:
+            item.attempts, item.was_set_back = item.attempts - 1, True
+            self.kept_retries += 1
         if item.asked_to_stop:
             self._end(item, "cancelled", reason)
         elif item.attempts < item.node.most:

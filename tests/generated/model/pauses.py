@@ -11,6 +11,7 @@ from tests.generated.model.stories import HOUR, Event, Growth, story
 DISTURBANCES = (
     *("return", "wait", "hand off") * 3,
     *("stop", "crash", "standby", "clock", "report a pause", "retry leaf"),
+    *("retry throttled", "move throttled"),
     *("cancel running", "cancel leaf", "interrupt leaf", "hold", "release"),
 )
 

@@ -367,7 +367,7 @@ class Side:
         fault = way if isinstance(way, Fault) else None
         self._ids.extend(ids)
         self.fail_next(fault and attrs.evolve(fault, times=1))
-        before = self.oracle.saved()
+        before, pauses = self.oracle.saved(), dict(self.oracle.pauses)
         announced = len(self.oracle.events)
         # If the tasks of a key stand in several lines, a call learns of the later lines only when it tries to write.
         # It learns of them from a conflict, so it never does on a storage that checks no preconditions.
@@ -384,10 +384,12 @@ class Side:
             expected = "StorageError"
         if isinstance(expected, str) and expected.endswith("Error"):
             self.oracle.go_back(before, announced)
+            self.oracle.pauses = pauses
         elif fault is not None and self.oracle.items != before:
             expected = "StorageError"
             if not fault.after_commit:
                 self.oracle.go_back(before, announced)
+                self.oracle.pauses = pauses
         answer: Any
         try:
             is_possible = is_enqueue or self.storage.consumer_mailbox is not None

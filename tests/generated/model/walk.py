@@ -241,6 +241,10 @@ class QueueWalk(RuleBasedStateMachine):
         self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
     ) -> None:
         running, fault = self.sides["memory"].oracle.running, None if way == ELSEWHERE else way
+        is_pause = what in PAUSES or what == "report a pause"
+        if is_pause and self.sides["memory"].oracle.kept_retries >= 4:
+            # The oracle does not know which pauses have helped (S14.18), so it must not meet five useless ones.
+            return
         self.cases.note_event(what)
         if what == "change while stopped":
             way = ELSEWHERE if isinstance(change, Call) else KEYLESS
@@ -258,6 +262,11 @@ class QueueWalk(RuleBasedStateMachine):
                 self._finish(singles, what, fault)
         elif what == "report a pause":
             self.report(which=0, back=1, succeeded=False, way=way, pause=list(PAUSES)[which % len(PAUSES)])
+        elif what == "retry throttled":
+            throttled = self._pick(which, asking.SUITS["throttled"])
+            self.retry(which=throttled, dependents=False, causes=False, fresh=False, way=way)
+        elif what == "move throttled":
+            self._change(Move("throttled", timedelta(0), is_run_at=which > 2), which, way)
         elif what == "together":
             self._finish(running, "return", None, growth)
         elif running:

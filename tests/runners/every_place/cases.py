@@ -94,6 +94,7 @@ async def throw(context, wait, what):
         "group": ExceptionGroup("several", [_wrapped_error()]),
         "circle": circle,
         "pause": RetryAfter("Thu, 01 Jan 2099 00:00:00 GMT"),
+        "no pause": RetryAfter(0),
         "cancel": TaskCancelledError("enough"),
         "CancelledError": asyncio.CancelledError(),
         "Abort": Abort(),

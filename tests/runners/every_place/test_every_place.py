@@ -5,7 +5,7 @@ from functools import partial, wraps
 
 import pytest
 
-from durable_queue import DeadReason, TaskCompleted, TaskProgress
+from durable_queue import DeadReason, TaskCompleted, TaskProgress, TaskStarted
 from tests.engine.common import CANCEL, FAIL, HOUR, NOW, RUN, assert_task, tries
 from tests.helpers.waiting import until
 from tests.runners.every_place import cases
@@ -87,6 +87,17 @@ def test_retry_after_pauses_the_calls_of_its_key(place):
     assert_task(record, "retryScheduled", attempts=1, error_type="RetryAfter")
     assert (reason.is_pause, reason.until) == (True, record.next_attempt_at)
     assert record.next_attempt_at - record.last_failure.failed_at == timedelta(days=365)
+
+
+def test_a_task_that_is_throttled_again_keeps_its_retries_for_ten_pauses(place):
+    """S14.18: no other test has this key, so the count does not concern them."""
+    place.register(limit_by=lambda case: "always throttled", retries=1)
+    with place.queue.subscribe(TaskStarted) as starts:
+        record = place.run(cases.throw, "no pause")
+        assert [next(starts).attempt for _ in range(11)] == [1] + [2] * 10
+
+    assert_task(record, "failed", attempts=2, error_type="RetryAfter")
+    assert record.last_failure.is_throttled
 
 
 def test_a_failure_keeps_the_traceback_with_its_causes(place):

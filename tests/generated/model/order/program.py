@@ -70,6 +70,8 @@ class Program:
         self._id_of: dict[str, str] = {}
         self._endings: dict[str, asyncio.Future[Act]] = {}
         self._paused_until: dict[str, float] = {}
+        self._throttled: dict[str, str] = {}
+        self._may_be_unpaused: set[str] = set()
         self._called_in_pause: list[str] = []
         self._uncommitted: tuple[Callable[[], None], Awaitable[Any]] | None = None
 
@@ -196,6 +198,9 @@ class Program:
         can_go_elsewhere = act.verb in ENQUEUES or self._storage.consumer_mailbox is not None
         queue = self._second if act.way == "elsewhere" and can_go_elsewhere else self.queue
         listed = self._witness.listed
+        if act.verb in ("retry", "reschedule") and act.target in self._throttled:
+            # Only if the call succeeds does it end the pause of that task (S14.19). The queue walk judges that.
+            self._may_be_unpaused.add(self._throttled[act.target])
         match act.verb:
             case _ if act.verb in ENQUEUES:
                 return await self._enqueue(queue, act)
@@ -242,7 +247,7 @@ class Program:
     def _function(self, kind: str):
         @task(type=kind, **_FUNCTIONS[kind])
         async def function(name: str, taken: Any = None) -> Any:
-            if self._is_paused(kind):
+            if self._is_paused(kind) and kind not in self._may_be_unpaused:
                 # An error that was raised here would only fail the task.
                 self._called_in_pause.append(name)
             with self._witness.watching(name, await self._second.get_tasks()):
@@ -257,6 +262,9 @@ class Program:
     def _obey(self, act: Act, kind: str) -> Any:
         match act.verb:
             case "raise" if self._setting.raises_retry_after:
+                if not self._is_paused(kind):
+                    self._may_be_unpaused.discard(kind)
+                self._throttled[act.target] = kind
                 self._paused_until[kind] = self.clock.monotonic() + MINUTE
                 self._witness.reached["pause"] += 1
                 raise RetryAfter(MINUTE)

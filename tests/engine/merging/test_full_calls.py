@@ -1,0 +1,173 @@
+"""A full call starts at once, also while its function waits for items (S35.9)."""
+
+import pytest
+
+from durable_queue import ReasonKind, batched, task
+from durable_queue.testing import advance
+from tests.engine.common import MINUTE, atomic_only, memory_only
+from tests.engine.two_programs import POLL
+
+
+async def waiting(new_shop, size, **options):
+    """Return a shop whose first call has begun a wait of a minute."""
+    shop = new_shop(size, wait=60, **options)
+    await shop.add([0])
+    assert await shop.run() == [[0]]
+    shop.calls.clear()
+    return shop
+
+
+@atomic_only
+@pytest.mark.medium
+@pytest.mark.parametrize("slots", [1, 8])
+async def test_items_that_arrive_one_by_one_make_their_full_calls_at_once(new_shop, clock, slots):
+    """S35.9: only the rest waits."""
+    shop = await waiting(new_shop, 50, queue={"max_concurrent_tasks": slots})
+    for number in range(1, 510):
+        await shop.add([number])
+        assert len(await shop.run()) == number // 50
+    await advance(shop.queue, clock, MINUTE)
+
+    assert [*map(len, shop.calls)] == [50] * 10 + [9]
+
+
+@atomic_only
+@pytest.mark.parametrize("slots", [1, 2, 20])
+@pytest.mark.parametrize(("size", "items"), [(2, 3), (5, 9), (5, 10), (5, 23)])
+async def test_the_wait_goes_on_for_the_items_beyond_the_full_calls(new_shop, clock, slots, size, items):
+    """S35.9."""
+    shop = await waiting(new_shop, size, queue={"max_concurrent_tasks": slots})
+    await shop.add(range(items))
+    full, rest = divmod(items, size)
+
+    assert await shop.run() == [[*range(size * n, size * n + size)] for n in range(full)]
+    await advance(shop.queue, clock, MINUTE)
+    assert [*map(len, shop.calls[full:])] == [rest] * bool(rest)
+
+
+@memory_only
+async def test_full_calls_run_side_by_side(new_shop):
+    """S35.9."""
+    shop = await waiting(new_shop, 3, queue={"max_concurrent_tasks": 4})
+    shop.may_return.clear()
+    await shop.add(range(10))
+    await shop.stall(3)
+
+    assert [*map(len, shop.calls)] == [3, 3, 3]
+
+
+@atomic_only
+@pytest.mark.parametrize("options", [{}, {"limit_by": lambda currency: currency}], ids=["argument", "key"])
+async def test_only_tasks_that_may_share_a_call_fill_it(new_shop, options):
+    """S35.9, S35.2."""
+    shop = await waiting(new_shop, 3, **options)
+    await shop.add([1, 2], "USD")
+    await shop.add([3, 4], "CHF")
+    assert await shop.run() == []
+    await shop.add([5], "CHF")
+
+    assert await shop.run() == [[3, 4, 5]]
+
+
+@memory_only
+@pytest.mark.parametrize("verb", ["cancel", "hold"])
+async def test_a_task_that_is_not_ready_any_more_does_not_count(new_shop, verb):
+    """S35.9."""
+    shop = await waiting(new_shop, 3)
+    first, _ = await shop.add([1, 2])
+    await shop.run()
+    await getattr(shop.queue, verb)(first)
+    await shop.add([3])
+
+    assert await shop.run() == []
+
+
+@atomic_only
+async def test_a_task_counts_once_it_is_due(new_shop, clock):
+    """S35.9."""
+    shop = await waiting(new_shop, 3)
+    await shop.add([1])
+    await shop.run()
+    await shop.add([2, 3], delay=5)
+    assert await shop.run() == []
+    await advance(shop.queue, clock, 5)
+
+    assert shop.calls == [[1, 2, 3]]
+
+
+@atomic_only
+async def test_tasks_that_take_outputs_count_by_their_keys(new_shop):
+    """S35.9, S14.13: those keys are not known at the enqueue."""
+    shop = await waiting(new_shop, 2, limit_by=lambda numbers: numbers % 2)
+    await shop.add(shop.other.bind(number).output for number in (1, 2, 3))
+
+    assert [call for call in await shop.run() if call != "other"] == [[1, 3]]
+
+
+@memory_only
+async def test_a_full_call_that_waits_for_a_slot_is_not_said_to_wait_for_items(new_shop):
+    """S35.9."""
+    shop = await waiting(new_shop, 2)
+    shop.may_return.clear()
+    await shop.add([1, 2])
+    await shop.stall()
+    [short] = await shop.add([3], "USD")
+    full, _ = await shop.add([4, 5])
+
+    assert ReasonKind.RATE in [one.kind for one in (await shop.queue.explain(short)).reasons]
+    assert [one.kind for one in (await shop.queue.explain(full)).reasons] == [ReasonKind.SLOTS]
+
+
+@memory_only
+async def test_a_wait_that_outlasts_a_stop_lets_full_calls_start(new_shop):
+    """S35.9."""
+    shop = await waiting(new_shop, 2)
+    await shop.queue.stop()
+    await shop.add([1, 2, 3])
+
+    assert await shop.run() == [[1, 2]]
+
+
+async def test_the_items_of_another_process_count_and_are_read_once(programs, clock, monkeypatch):
+    """S35.9."""
+    calls, read = [], []
+
+    @task
+    @batched(20, wait=600)
+    async def report(events: list[int]) -> None:
+        calls.append(events)
+
+    consumer, other = await programs.open(tasks=[report]), await programs.open(tasks=[report])
+    await consumer.enqueue(report.bind(0))
+    await consumer.start()
+    await consumer.drain()
+    read_past = consumer.flaky.read_past
+
+    async def note(*arguments, **options):
+        head = await read_past(*arguments, **options)
+        read.extend(one.id for one in head.tasks)
+        return head
+
+    monkeypatch.setattr(consumer.flaky, "read_past", note)
+    for number in range(1, 24):
+        await other.enqueue(report.bind(number))
+        clock.advance(POLL)
+        await consumer.drain()
+
+    assert calls == [[0], [*range(1, 21)]]
+    assert len(read) == len(set(read)) == 23
+
+
+@memory_only
+async def test_the_own_enqueues_are_counted_without_a_read(new_shop, flaky, monkeypatch):
+    """S35.9."""
+    shop = await waiting(new_shop, 50, queue={"storage": flaky})
+    await shop.add([1])
+    await shop.run()
+    reads = []
+    monkeypatch.setattr(flaky, "read_past", lambda *arguments, **options: reads.append(arguments))
+    for number in range(2, 51):
+        await shop.add([number])
+        await shop.run()
+
+    assert (reads, shop.calls) == ([], [[*range(1, 51)]])
