@@ -6,12 +6,19 @@ see only that one. A queue calls the function of the list instead, for the tasks
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial, wraps
 from inspect import Signature
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeAlias, TypeVar, get_origin, overload
 
-from durable_queue._util.batched import Batched, alternatives, element_type, results_of
+from durable_queue._util.batched import (
+    LEFT_OUT,
+    Batched,
+    alternatives,
+    element_type,
+    left_out_error,
+    results_of,
+)
 from durable_queue._util.checks import (
     check_count,
     check_optional_delay,
@@ -36,7 +43,7 @@ R_co = TypeVar("R_co", covariant=True)
 
 _Async: TypeAlias = Coroutine[Any, Any, R]
 # Pyright takes a class out of the results only if that very class stands here.
-_Results: TypeAlias = Sequence[R | Exception | BaseException]
+_Results: TypeAlias = Sequence[R | Exception | BaseException] | Mapping[Any, R | Exception | BaseException]
 _Function: TypeAlias = Callable[Concatenate[Item, P], R]
 
 
@@ -81,9 +88,10 @@ def batched(
 ) -> _Decorator:
     """Let one call of a function do the work of many tasks. Write it directly below `task`.
 
-    The function takes a list of items as its first parameter. It returns a list with one result for each item, in their
-    order, or None. An exception in that list fails only the task of its item. An exception that the function raises
-    fails the attempts of all its tasks.
+    The function takes a list of items as its first parameter. It returns a list with one result for each item in their
+    order, a dict by item, or None. An exception in the place of a result fails only the attempt of its item. An item
+    that the dict lacks fails with `LookupError`, without a retry. An exception that the function raises fails the
+    attempts of all its tasks.
 
     You bind, and call, the decorated function with one item. Each item is an ordinary task, with its own result,
     retries and cache entry. Tasks share a call if their other arguments are the same. Slots, `max_concurrent`,
@@ -91,9 +99,9 @@ def batched(
 
     Args:
         size: the most items in one call, up to 10,000.
-        wait: how long the next call waits for items, after a call that was not full has taken all ready tasks. By
-            default it waits up to a second, and only while other tasks run. Once no other task runs, the wait is also
-            ended by ``drain(retries=True)``, and by `run` if no further item can come in time.
+        wait: how long the next call waits for items, after a call that was not full has taken all ready tasks. A
+            full call does not wait. By default the wait lasts up to a second, and only while other tasks run. Once no
+            other task runs, it is also ended by ``drain(retries=True)``, and by `run` if no item can come in time.
         split_on: an exception class, or a tuple of them, which means that an item is bad and that nothing was done. The
             items are then tried in halves, until the bad one fails alone. That uses up no attempt of the others.
 
@@ -112,7 +120,7 @@ def batched(
         if declaration_of(function) or batched_of(function):
             raise TypeError("write @task first, and @batched once, directly below it")
         if not callable(function) or isinstance(function, type) or is_generator_function(function):
-            raise TypeError("batched takes a function that returns a list or None, without yield")
+            raise TypeError("batched takes a function that returns a list, a dict or None, without yield")
         signature, position = _signature_for_one_item(function)
         parameter = list(signature.parameters)[position]
         decorated: Any = for_one_item(function, position)
@@ -192,6 +200,8 @@ class _DirectCall:
     def result(self, returned: object) -> Any:
         """Return the result of the item, or raise its exception."""
         [result] = results_of(returned, [self._item], self._given)
+        if result is LEFT_OUT:
+            raise left_out_error()
         if isinstance(result, BaseException):
             raise result
         return result

@@ -48,6 +48,12 @@ def step_of(context: TaskContext) -> RunningStep | None:
             f"a step of task {context.task_id!r} is running, but done was called outside its context; start threads "
             "with asyncio.to_thread, or mark the task after its last step"
         )
+    if len(backend_of(context).item_keys or ()) > 1:
+        raise TaskStateError(
+            f"task {context.task_id!r} shares a call of a batched function, and a marker would cover only this one "
+            "task; leave the marker out for that function, and let it skip the items whose "
+            "TaskContext.idempotency_keys() it has stored. Or use @batched(1)"
+        )
     if backend_of(context).spawned:
         raise TaskStateError(MARKED)
     return None

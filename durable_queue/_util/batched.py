@@ -1,13 +1,17 @@
-"""What `batched` knows of a function, and how the list that such a function returns is matched with its items."""
+"""What `batched` knows of a function, and how the results of such a function are matched with its items."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from functools import reduce
 from operator import is_, or_
 from types import NoneType, UnionType
 from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
+
+LEFT_OUT = object()
+"""Stands for the result of an item that a returned dict lacks."""
 
 
 class Batched(NamedTuple):
@@ -37,7 +41,7 @@ class Batched(NamedTuple):
         """Return what the annotation of a parameter, or with "return" that of the result, means for a single task.
 
         Raises:
-            TypeError: the items or the results are not annotated as a list.
+            TypeError: the items or the results are not annotated as a list, or the results as a list or a dict.
         """
         if name not in (self.parameter, "return"):
             return annotation
@@ -49,7 +53,7 @@ class Batched(NamedTuple):
             is_array = hasattr(get_origin(annotation) or annotation, "tolist")
             raise TypeError(
                 f"{function} is batched, so it returns one result for each item, or None; annotate it with "
-                f"-> list[...] in place of {annotation!r}"
+                f"-> list[...] or -> dict[..., ...] in place of {annotation!r}"
                 + (", and return the array's tolist()" if is_array else "")
             )
         raise TypeError(
@@ -86,7 +90,7 @@ def _plain(annotation: Any) -> Any:
 
 
 def _result_type(annotation: Any) -> Any:
-    """Return the type of one stored result, given what the function returns; None if that is no list."""
+    """Return the type of one stored result, given what the function returns; None if that is no list or dict."""
     types = []
     for one in alternatives(annotation):
         element = NoneType if one is NoneType else _element_of_results(one)
@@ -102,6 +106,11 @@ def _element_of_results(annotation: Any) -> Any:
     origin, arguments = get_origin(_plain(annotation)), get_args(_plain(annotation))
     if origin is tuple and arguments[1:] == (...,):
         return arguments[0]
+    kind = origin or _plain(annotation)
+    # A Counter has only one argument, the type of its keys. A TypedDict has fixed keys, which are no items.
+    if kind in (dict, Mapping, defaultdict):
+        value = arguments[1] if arguments[1:] else Any
+        return NoneType if value is None else value
     # Any other iterable could be a generator or a set.
     return element_type(annotation) if origin in (None, list, Sequence) else None
 
@@ -111,7 +120,7 @@ def _is_exception(annotation: Any) -> bool:
 
 
 def results_of(returned: object, items: Sequence[object], given: list[Any]) -> Sequence[Any]:
-    """Return one result or exception for each item of a call.
+    """Return one result, exception or `LEFT_OUT` for each item of a call.
 
     Args:
         returned: what the function has returned.
@@ -124,8 +133,12 @@ def results_of(returned: object, items: Sequence[object], given: list[Any]) -> S
     if returned is None:
         return [None] * len(items)
     way_out = "return one result for each item, in their order, and an exception for an item that has failed"
-    if not isinstance(returned, list | tuple):
-        flaw = f"has returned a value of type {type(returned).__name__}, not a list"
+    if isinstance(returned, Mapping):
+        if all(map(_can_be_key, items)):
+            return [_value_for(item, returned) for item in items]
+        flaw, way_out = "has returned a dict, but its items cannot be keys", "return a list in their order"
+    elif not isinstance(returned, list | tuple):
+        flaw = f"has returned a value of type {type(returned).__name__}, not a list or a dict"
         if hasattr(returned, "tolist"):
             way_out = "return its tolist()"
     elif len(returned) != len(items):
@@ -138,6 +151,30 @@ def results_of(returned: object, items: Sequence[object], given: list[Any]) -> S
     from durable_queue.errors import PayloadError  # noqa: PLC0415 - defining a function must load little
 
     raise PayloadError(f"the batched function {flaw}; {way_out}")
+
+
+def left_out_error() -> LookupError:
+    """Return the error of an item that a returned dict lacks. The item is not named, because it may be a secret."""
+    return LookupError(
+        "the dict that the batched function has returned lacks this item; use the items as its keys, and give an item "
+        "the value None if a missing result is no failure"
+    )
+
+
+def _can_be_key(item: object) -> bool:
+    try:
+        hash(item)
+    except TypeError:
+        return False
+    return True
+
+
+def _value_for(item: object, results: Mapping[Any, Any]) -> Any:
+    try:
+        # Not `get`, which would ignore the default of a defaultdict or a Counter.
+        return results[item]
+    except KeyError:
+        return LEFT_OUT
 
 
 def _is_reordered(items: Sequence[object], given: list[Any]) -> bool:

@@ -12,7 +12,7 @@ from typing import Any, cast
 from durable_queue._core.failures import is_all
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Owner
-from durable_queue._engine.attempts.errors import end_of_pause
+from durable_queue._engine.attempts.errors import end_of_pause, failed_outcome
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.limits.limiter import Start
@@ -22,7 +22,7 @@ from durable_queue._engine.notices import Notice, output_is_unused
 from durable_queue._engine.registry.arguments import Arguments, item_of, with_items
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import resting
-from durable_queue._util.batched import results_of
+from durable_queue._util.batched import LEFT_OUT, left_out_error, results_of
 from durable_queue._util.subprocesses import ended_subprocesses
 from durable_queue.errors import PayloadError, RetryAfter
 from durable_queue.outcomes import Completed, Failed, Outcome, Requeued
@@ -50,7 +50,7 @@ class BatchedAttempt(Attempt):
 
     _arguments: Arguments | None = None
     _call: SharedCall[BatchedAttempt] | None = None
-    _has_bad_item = False
+    _has_bad_item = _is_left_out = False
 
     def __init__(
         self, task: StoredTask, task_type: TaskType, services: Services, owner: Owner, merging: Merging
@@ -170,6 +170,9 @@ class BatchedAttempt(Attempt):
 
     def _result_from(self, call: SharedCall[BatchedAttempt]) -> Any:
         # No variable holds the exception. Its traceback has this frame, and the cycle would keep the items in memory.
+        if call.result_of(self) is LEFT_OUT:
+            self._is_left_out = True
+            raise left_out_error()
         if not call.has_failed(self):
             return call.result_of(self)
         if call.is_flawed:
@@ -183,6 +186,13 @@ class BatchedAttempt(Attempt):
             # The leader ends the program. Any item may be the cause, so all tasks are left as after a crash.
             raise _NoResult(None)
         raise call.result_of(self)
+
+    def _outcome_of_handler_error(self, task_type: TaskType, error: BaseException) -> Outcome:
+        if self._is_left_out and not self._may_have_returned_early:
+            # The function has answered that it has no such item, and would answer the same again.
+            at, duration = self._services.clock.now(), self._elapsed()
+            return failed_outcome(self.task, task_type, error, at=at, may_retry=False, duration=duration)
+        return super()._outcome_of_handler_error(task_type, error)
 
     def _end(self, error: BaseException | None) -> None:
         try:
@@ -216,6 +226,14 @@ class BatchedAttempt(Attempt):
     @property
     def _is_handler_stopped(self) -> bool:
         return self._call is not None and self._call.is_stopped
+
+    @property
+    def _may_have_returned_early(self) -> bool:
+        call = self._call
+        assert call is not None
+        assert call.leader is not None
+        # A thread has no context to look at, unless its middleware has given it one.
+        return call.is_cancelled or call.leader._backend.has_read_request
 
     def _raise_if_given_up(self, value: object) -> None:
         # The function has no context, so a cancellation is the only request that it can have seen.

@@ -194,7 +194,7 @@ async def test_task_may_be_applied_again(make_queue):
         (lambda: batched(2)(lambda *, items: None), "takes the list of items"),
         (lambda: batched(2)(lambda items=(): None), "has no default"),
         (lambda: register(annotated(str, list[str])), r"list first, or annotate it as values: list\[...\]"),
-        (lambda: register(annotated(list[str], dict[str, int])), r"annotate it with -> list\[...\]"),
+        (lambda: register(annotated(list[str], set[int])), r"annotate it with -> list\[...\]"),
         (lambda: register(annotated(list[str], Iterable[str])), r"annotate it with -> list\[...\]"),
         (lambda: register(lengths, run_in="process"), "leave out run_in"),
         (lambda: register(logged(lengths)), "another decorator above @batched"),

@@ -4,6 +4,7 @@ import asyncio
 import gc
 import itertools
 import weakref
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from durable_queue import ManualGate, RateLimit, RetryAfter, TaskFailedError, batched, task
 from durable_queue.testing import advance
 from tests.engine.common import atomic_only, memory_only, statuses
+from tests.engine.effects import effects_of
 from tests.helpers.settling import settle
 
 
@@ -295,3 +297,23 @@ async def test_a_pause_in_the_list_holds_back_the_next_call(make_queue, clock, t
 
     await advance(queue, clock, 1)
     assert [await queue.result(one) for one in ids] == [0, 1, 2]
+
+
+@atomic_only
+@pytest.mark.parametrize(("size", "status"), [(1, "completed"), (2, "failed")])
+async def test_a_marker_is_refused_in_a_call_of_several_tasks(new_shop, storage, size, status):
+    """S35.2: it would cover only the first task."""
+
+    @contextmanager
+    def once(context):
+        yield
+        with effects_of(storage) as effects:
+            effects.done(context, 0)
+
+    shop = new_shop(size, queue={"middleware": [once]})
+    ids = await shop.add([1, 2])
+    await shop.run()
+
+    assert await statuses(shop.queue, ids) == [status] * 2
+    if failure := (await shop.queue.get_task(ids[1])).last_failure:
+        assert "a marker would cover only this one task" in failure.error

@@ -4,7 +4,7 @@ import asyncio
 import subprocess
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import pytest
 
@@ -15,6 +15,7 @@ from tests.engine.common import atomic_only, begin_stop, memory_only, statuses
 from tests.engine.fault_support import RefusingMemory, ends_of, starts_of, time_goes_on
 from tests.helpers.platforms import not_on_windows
 from tests.helpers.settling import settle
+from tests.helpers.unseen import unseen
 from tests.helpers.waiting import eventually
 
 
@@ -164,6 +165,49 @@ async def test_a_stop_requeues_the_tasks_of_a_call(new_shop):
     shop.may_return.set()
     assert await shop.run() == [[0, 1, 2], [0, 1, 2], [3]]
     assert set(await shop.attempts(ids)) == {1}
+
+
+@memory_only
+@pytest.mark.parametrize("form", ["plain", "coroutine", "context from middleware"])
+async def test_a_call_that_outlasts_its_timeout_is_cached_unless_it_could_see_that(make_queue, clock, form):
+    """S35.10: a function that has seen the request may have returned a part of its work."""
+    began, may_return, contexts = threading.Event(), threading.Event(), []
+    outside = unseen((began, may_return, contexts))
+
+    def plain(numbers: list[int]) -> list[bool]:
+        began, may_return, contexts = outside()
+        began.set()
+        may_return.wait(60)
+        return [any(one.cancellation_requested for one in contexts)] * len(numbers)
+
+    async def coroutine(numbers: list[int]) -> list[bool]:
+        outside()[0].set()
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        return [True] * len(numbers)
+
+    @contextmanager
+    def pass_on(context):
+        contexts.append(context)
+        yield
+
+    embed = task(batched(2)(coroutine if form == "coroutine" else plain), cache="arguments", timeout=5)
+    queue = make_queue(tasks=[embed], middleware=[pass_on] * form.endswith("middleware"))
+    ids = await queue.enqueue_all([embed.bind(1), embed.bind(2)])
+    await queue.start()
+    await eventually(began.is_set)
+    await settle()
+    clock.advance(5)
+    may_return.set()
+    assert [await queue.result(one) for one in ids] == [form != "plain"] * 2
+    began.clear()
+    again = await queue.enqueue_all([embed.bind(1), embed.bind(2)])
+
+    if form == "plain":
+        assert [one.skipped for one in await queue.wait_all(again)] == [True, True]
+    else:
+        await eventually(began.is_set)
+    await queue.stop(grace=0)
 
 
 @memory_only

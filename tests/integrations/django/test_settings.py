@@ -192,3 +192,15 @@ def test_migrate_makes_the_schema_with_the_role_that_django_assumes(project, pos
         assert owners.fetchall() == [("shop owner",)]
     """)
     assert project.queue.get_tasks() == []
+
+
+def test_a_batched_function_below_the_task_of_django_gets_one_warning(project):
+    """S31.12."""
+    project.append(
+        "shop/tasks.py",
+        "from durable_queue import batched\n@task\n@batched(50)\ndef index(pages: list[int]): pass",
+    )
+    project.manage("migrate")
+    done = project.shell("tasks.index.enqueue(1); tasks.index.enqueue(2)")
+
+    assert (done.stderr + project.log()).count("'shop.tasks.index' has @batched below Django's @task") == 1

@@ -365,6 +365,12 @@ async def look_up(hosts: Sequence[str]) -> list[int | Exception]:
 
 @task
 @batched(100)
+def names_of(ids: list[int]) -> dict[int, str | KeyError]:
+    return {one: str(one) for one in ids}
+
+
+@task
+@batched(100)
 def store_all(mails: list[Mail]) -> None: ...
 
 
@@ -383,6 +389,7 @@ async def batched_functions(queue: DurableQueue, index: Index) -> None:
     assert_type(embed("text", model="large"), list[float])
     assert_type(run([embed.bind("text")], "state.db"), list[list[float]])
     assert_type(await look_up("host"), int)
+    assert_type(names_of(1), str)
     assert_type(await queue.result(await queue.enqueue(look_up.bind("host"))), int)
     assert_type(store_all.bind(Mail("ann")), Call[None])
     assert_type(index.add(Mail("ann"), boost=2), bool)
