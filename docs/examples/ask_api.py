@@ -32,11 +32,11 @@ def is_temporary(error: BaseException) -> bool:
 def ask(text: str) -> dict[str, str]:
     """Return the new cells of one row."""
     response = client.post("/answers", json={"model": MODEL, "prompt": PROMPT.format(text=text)})
-    if response.status_code == 401:
-        sys.exit("The API has refused API_KEY.")
+    if response.status_code == 401 or (response.is_error and "insufficient_quota" in response.text):
+        sys.exit(f"The API has refused API_KEY: {response.text}")
     if response.status_code == 429:
         raise RetryAfter(response.headers.get("Retry-After", 30))
-    if response.status_code in (400, 413, 422):  # the API will never accept this row
+    if response.status_code in (413, 422):  # not 400, which may also mean an empty account
         return {"error": f"{response.status_code} {response.text}"}
     return {"answer": response.raise_for_status().json()["answer"]}
 

@@ -21,7 +21,13 @@ from durable_queue._core.failures import trace_of
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import last_unused
 from durable_queue._engine.attempts.runner import RaisedElsewhere
-from durable_queue._engine.handlers.backend import Backend, HandlerReturn, current_backend, exit_error
+from durable_queue._engine.handlers.backend import (
+    Backend,
+    HandlerReturn,
+    current_backend,
+    exit_error,
+    lock_name_of,
+)
 from durable_queue._engine.handlers.context import call_handler
 from durable_queue._engine.handlers.elsewhere import RemoteProcess
 from durable_queue._engine.handlers.middleware import Middleware, call_inside
@@ -107,7 +113,7 @@ class RemoteBackend(Backend):
     @property
     def lock_name(self) -> str:
         # The same as in the queue's process, which is the parent of a pool's.
-        return super().lock_name + (f" {os.getppid()}" if self._simulated_time else "")
+        return lock_name_of(self.task, simulated_in=os.getppid() if self._simulated_time else None)
 
     def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)

@@ -2,13 +2,14 @@
 
 Each program has a file of its own, whose name begins with a digest of its task. The file counts while it exists and is
 locked. It is deleted when the program is gone, because a daemon that the program has started may never close it.
-A file that is left without a lock, as after a power cut, is deleted by the next call of either function here.
+A file that is left without a lock, as after a power cut, is deleted by the next call of a function here.
 """
 
 from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Iterable
 from contextlib import suppress
 from hashlib import blake2b
 from pathlib import Path
@@ -16,9 +17,15 @@ from pathlib import Path
 
 def is_locked(name: str) -> bool:
     """Return whether a lock with this name is held."""
+    return bool(locked_among([name]))
+
+
+def locked_among(names: Iterable[str]) -> list[str]:
+    """Return the names whose locks are held. If no lock at all is held, the names are not even read."""
+    held = set[str]()
     with suppress(OSError):
-        return any(path.name.startswith(_digest(name)) for path in _sweep(_private_folder(makes=False)))
-    return False
+        held = {path.name.partition("-")[0] for path in _sweep(_private_folder(makes=False))}
+    return [name for name in names if _digest(name) in held] if held else []
 
 
 def new_lock(name: str) -> tuple[Path, int]:

@@ -41,18 +41,23 @@ class Ending:
         self._shows_data = is_on_terminal() and not messages.is_confidential
 
     def report(self) -> None:
-        """List the failures, and raise unless the root and all spawned tasks have completed."""
-        run = self.run
-        if tolerated := run.tolerated_failures():
+        """List the failures, and raise if the root or a spawned task has not completed.
+
+        An interrupted call that must not run twice raises too, even behind `output_or`.
+        """
+        run, tolerated = self.run, self.run.tolerated_failures()
+        # A run that returns is forgotten, and the next one would repeat these calls.
+        unsafe = list(filter(run.needs_manual_retry, tolerated))
+        if tolerated := [task for task in tolerated if not run.needs_manual_retry(task)]:
             heading = f"The run has gone on without {describe_count(len(tolerated), 'task')}:"
             listing = FailureList(heading, tolerated, run, self.messages)
             say("\n".join([listing.text(with_data=self._shows_data), *listing.hints()]))
         unfinished = [self._shown_for(task) for task in run.tops if task.status is not TaskStatus.COMPLETED]
-        if not unfinished:
+        if not (unfinished := unfinished or unsafe):
             if repeated := self._uncached_successes_beside(tolerated):
                 say(next_run_repeats(repeated))
             return
-        failures = [task for task in run.fatal_failures() if task.type != LIST]
+        failures = [task for task in run.fatal_failures() if task.type != LIST] + unsafe
         needs_manual_retry = any(map(run.needs_manual_retry, failures))
         active = next((task for task in unfinished if task.status in ACTIVE_STATUSES), None)
         error = (

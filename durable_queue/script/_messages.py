@@ -126,6 +126,11 @@ def elsewhere(folder: str | None) -> str:
     return " in another working directory" + (f", {visible(folder)}" if folder else "")
 
 
+def waiting_for_programs(tasks: int) -> str:
+    """Return the line of a run that begins anew while programs of the last run are still ending."""
+    return f"Waiting for the programs that {describe_count(tasks, 'task')} of the last run left running."
+
+
 def waiting_for_storage(error: BaseException) -> str:
     """Return the line of a run whose storage keeps failing."""
     fault = fault_of(error)

@@ -38,7 +38,7 @@ from durable_queue.script._messages import Messages, say
 from durable_queue.script._progress import Progress, Tick, showing
 from durable_queue.script._record import Record, with_cache_by_in
 from durable_queue.script._stored_run import StoredRun, has_finished
-from durable_queue.script._streaks import Streaks, has_bad_value
+from durable_queue.script._streaks import Streaks
 from durable_queue.script._waiting import Waiting
 from durable_queue.tasks import StoredTask, TaskStatus
 
@@ -122,9 +122,9 @@ class Session:
         self._messages = Messages(self._registry, file, is_confidential=options.get("encryption") is not None)
         self._waiting = Waiting(queue, self._internals, self._messages)
         self._streaks = Streaks(give_up_after, self._internals)
-        if give_up_after != math.inf:
+        if self._streaks.may_give_up:
             self._internals.call_after_attempts(self._streaks.note_outcome)
-        self._has_explained_wait = False
+        self._has_explained_wait = self._is_rehearsal = False
         self._list: CallList | None = None
 
     def run(
@@ -150,6 +150,7 @@ class Session:
     ) -> tuple[Program, list[str]]:
         """Prepare the storage as `run` does, in silence. Return the program, and what the run would leave undone."""
         self._messages.say = lambda _: None
+        self._is_rehearsal = True
         start = self._internals.recover_without_start
         _, _, program, going_on = self._prepare(given, start, finds_functions=finds_functions, fresh=fresh)
         if going_on is None:
@@ -196,8 +197,8 @@ class Session:
 
             warn_of_renames(queue, self._registry, sorted(new), oldest[0])
         has_returned = self._has_last_run_returned(oldest)
-        if oldest and self._streaks.is_default:
-            self._allow_for_last_bad_values()
+        if oldest:
+            self._allow_for_last_failures()
         record = program.new_record()
         record.with_cache_by = sorted(known | new)
         if not (fresh or has_returned) and (last := self._last_run(identity)).tasks:
@@ -212,6 +213,8 @@ class Session:
                 record.carried = carried
             # Its tasks may take much memory.
             del last
+        if oldest and not (has_returned or self._is_rehearsal):
+            self._waiting.until_programs_are_gone()
         self._forget_last_run(identity, record, has_returned=has_returned)
         root_id = queue.enqueue(call, key=marks.ROOT_KEY, metadata={marks.ENTRY: marks.mark_for(identity)})
         self._add_to_writes(Recorder(record, program, call, root_id, ()), record, ())
@@ -261,13 +264,15 @@ class Session:
             # The storage's own error advises a standby, which `run` refuses.
             raise self._messages.in_use(self._queue.consumer()) from None
 
-    def _allow_for_last_bad_values(self) -> None:
-        failed = list(filter(has_bad_value, self._queue.get_tasks(status=TaskStatus.FAILED)))
+    def _allow_for_last_failures(self) -> None:
+        if not self._streaks.may_give_up:
+            return
+        failed = list(filter(self._streaks.is_bad_row, self._queue.get_tasks(status=TaskStatus.FAILED)))
         others = set(TaskStatus) - {TaskStatus.FAILED}
         for function in {task.type for task in failed}:
             # If all its calls have failed, no good row is behind them.
             if self._queue.get_tasks(type=function, status=others, limit=1):
-                self._streaks.allow_for([task for task in failed if task.type == function])
+                self._streaks.allow_for(function, sum(task.type == function for task in failed))
 
     def _has_last_run_returned(self, oldest: list[StoredTask]) -> bool:
         run = StoredRun(oldest, self._registry)
@@ -436,7 +441,11 @@ class Session:
     def _settle_streaks(self) -> bool:
         """Let the functions go on that need not be given up after all, and return whether a streak ends the run."""
         streaks, found = self._streaks, self.foresee()
-        with_results = {task.type for task, seen in found if has_finished(task) or (seen and seen.hit)}
+        with_results = {
+            task.type
+            for task, seen in found
+            if streaks.shows_that_it_works(task) or (seen and seen.hit and streaks.trusts_hits(task.type))
+        }
         has_calls_left = any(seen is None or seen.reason for _, seen in found)
         for function in list(streaks.fatal):
             if streaks.is_default and function in with_results:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+import os
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
+from durable_queue._engine.handlers.backend import PROGRAM_POLL_SECONDS, lock_name_of
+from durable_queue._util.program_locks import locked_among
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import FakeQueueClock
 from durable_queue.errors import StorageError
 from durable_queue.script._internals import Internals
 from durable_queue.script._marks import mark_of
-from durable_queue.script._messages import Messages, say, waiting_for_storage
+from durable_queue.script._messages import Messages, say, waiting_for_programs, waiting_for_storage
 from durable_queue.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 TICK = 0.1
@@ -62,6 +65,19 @@ class Waiting:
                 self._queue.call(asyncio.sleep(TICK))
             while failures:
                 self._note_failure(*failures.popleft())
+
+    def until_programs_are_gone(self) -> None:
+        """Wait for the programs of `popen` that the stored tasks have left running.
+
+        A new run has other task ids, so its attempts would not wait for these programs.
+        """
+        process = os.getpid() if self._clock.is_simulated else None
+        statuses = set(TaskStatus) - {TaskStatus.COMPLETED}
+        names = locked_among(lock_name_of(task, simulated_in=process) for task in self._with_status(statuses))
+        if names:
+            say(waiting_for_programs(len(names)))
+        while names := locked_among(names):
+            self._queue.call(asyncio.sleep(PROGRAM_POLL_SECONDS))
 
     def _note_failure(self, error: BaseException, consecutive: int) -> None:
         self._check_is_there(error)
@@ -117,11 +133,14 @@ class Waiting:
 
     def _unblocked(self) -> Iterator[StoredTask]:
         # Claimable tasks first: with a fake clock, their time has to pass while outside work is awaited.
-        for status in (CLAIMABLE_STATUSES, TaskStatus.RUNNING):
-            after = None
-            while page := self._queue.get_tasks(status=status, limit=_PAGE, after=after):
-                yield from page
-                after = page[-1]
+        yield from self._with_status(CLAIMABLE_STATUSES)
+        yield from self._with_status([TaskStatus.RUNNING])
+
+    def _with_status(self, statuses: Collection[TaskStatus]) -> Iterator[StoredTask]:
+        after = None
+        while page := self._queue.get_tasks(status=statuses, limit=_PAGE, after=after):
+            yield from page
+            after = page[-1]
 
     def _can_still_start(self, task: StoredTask) -> bool:
         if task.status is TaskStatus.RUNNING:

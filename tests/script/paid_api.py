@@ -26,7 +26,9 @@ class PaidApi(ThreadingHTTPServer):
         key: the only key that it accepts.
         requests: in the order of their arrival.
         faults: by text, the status and the headers of the next replies. The status None drops the connection.
+        refusal: the body of those replies.
         quota: how many requests it answers before it asks for a pause of a second; None for any number.
+        throttle: one of `THROTTLES`, or None.
         periods: for each quota that has begun, how many requests it has answered and refused.
     """
 
@@ -38,7 +40,8 @@ class PaidApi(ThreadingHTTPServer):
         self.key = "first key"
         self.requests = []
         self.faults = {}
-        self.quota = None
+        self.refusal = "not this one"
+        self.quota = self.throttle = None
         self.periods = []
         self._period_ends_at = 0
         self._held = set()
@@ -60,10 +63,12 @@ class PaidApi(ThreadingHTTPServer):
             self._changed.wait_for(lambda: text not in self._held)
             if self.quota is not None and not self._is_within_quota():
                 return 429, {"Retry-After": "1"}, "too many"
+            if self.throttle is not None and (wait := self.throttle(time.monotonic())):
+                return 429, {"Retry-After": str(math.ceil(wait * 1000) / 1000)}, "too many"
         if authorization != f"Bearer {self.key}":
             return 401, {}, "wrong key"
         if self.faults.get(text):
-            return *self.faults[text].pop(0), "not this one"
+            return *self.faults[text].pop(0), self.refusal
         return 200, {}, json.dumps({"answer": answer_to(model, prompt)})
 
     def _is_within_quota(self):

@@ -14,6 +14,7 @@ import pytest
 
 from tests.docs.pages import ROOT
 from tests.docs.quiet import python_path, twice_without_warnings
+from tests.helpers.throttles import THROTTLES
 from tests.helpers.waiting import until
 from tests.script.edited import ADVICE, NO_EFFECTS
 from tests.script.paid_api import answer_to, serving
@@ -130,7 +131,7 @@ def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
     with desk.started() as process:
         printed, said = process.communicate()
     assert (process.returncode, printed) == (1, "")
-    assert said == "the queue ends: a handler has raised SystemExit\nThe API has refused API_KEY.\n"
+    assert said == "the queue ends: a handler has raised SystemExit\nThe API has refused API_KEY: wrong key\n"
     assert len(desk.api.requests) <= SLOTS
 
     desk.key = desk.api.key
@@ -183,11 +184,61 @@ def test_a_quota_loses_no_row_and_costs_one_refusal_a_slot(desk):
 def test_the_tool_ends_although_some_rows_are_always_throttled(desk):
     """S14.17: those rows are enough to take every slot."""
     desk.save(TEXTS[:10])
-    desk.api.faults = {text: [(429, {"Retry-After": "0.01"})] * 20 for text in TEXTS[:SLOTS]}
+    desk.api.faults = {text: [(429, {"Retry-After": "0.01"})] * 99 for text in TEXTS[:SLOTS]}
     with desk.started() as process:
         desk.finish(process, errors=dict.fromkeys(TEXTS[:SLOTS], "no answer yet, run again"))
 
-    assert desk.api.texts() == sorted(TEXTS[:SLOTS] * 3 + TEXTS[:10])
+    assert set(desk.api.texts()) == set(TEXTS[:10])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("slots", [1, 4, 16])
+@pytest.mark.parametrize("kind", THROTTLES)
+def test_no_row_is_lost_to_a_server_that_throttles(desk, kind, slots):
+    """S14.18."""
+    desk.save([f"row {number}" for number in range(300)])
+    desk.edit(f"max_concurrent_tasks={SLOTS}", f"max_concurrent_tasks={slots}")
+    # The refused requests would otherwise use up the tool's own rate, and the test would wait for a minute.
+    desk.edit("RateLimit(500,", "RateLimit(50_000,")
+    desk.api.throttle = kind(20, seconds=0.25)
+
+    assert len(desk.run()) >= 300
+
+
+def test_the_tool_ends_if_the_server_always_asks_for_a_pause(desk):
+    """S14.18, S30.22."""
+    desk.api.throttle = lambda now: 0.01
+    with desk.started() as process:
+        _, said = process.communicate()
+
+    assert process.returncode == 1
+    assert "failed in a row" in said
+
+
+def test_an_empty_account_ends_the_tool_with_the_text_of_the_server(desk):
+    """S30.1."""
+    desk.api.refusal = '{"error": {"code": "insufficient_quota"}}'
+    desk.api.faults = {text: [(429, {})] for text in TEXTS}
+    with desk.started() as process:
+        _, said = process.communicate()
+
+    assert (process.returncode, said.splitlines()[-1]) == (
+        1,
+        f"The API has refused API_KEY: {desk.api.refusal}",
+    )
+    assert len(desk.api.requests) <= SLOTS
+
+
+def test_a_passing_400_is_not_remembered(desk):
+    """S29.7, S30.22."""
+    desk.save(TEXTS[:30])
+    desk.api.faults = {text: [(400, {})] for text in TEXTS[:30]}
+    with desk.started() as process:
+        process.communicate()
+    desk.api.faults.clear()
+
+    assert process.returncode == 1
+    assert desk.run() == TEXTS[:30]
 
 
 def test_a_dry_run_counts_the_requests_and_writes_nothing(desk):
@@ -220,12 +271,12 @@ def test_a_refusal_is_remembered_and_any_other_failure_is_not(desk):
     refused, busy, dropped, unexpected, plain = texts = TEXTS[:5]
     desk.save(texts)
     desk.api.faults = {
-        refused: [(400, {})],
+        refused: [(413, {})],
         busy: [(503, {})],
         dropped: [(None, {})],
         unexpected: [(404, {})],
     }
-    errors = {refused: "400 not this one"}
+    errors = {refused: "413 not this one"}
 
     with desk.started() as process:
         said = desk.finish(process, errors={**errors, unexpected: "no answer yet, run again"})

@@ -118,6 +118,21 @@ def test_a_hit_protects_a_function(rows):
     assert results(function, storage, rows) == [None if row < 15 else row for row in rows]
 
 
+@pytest.mark.parametrize("rows", [ROWS, [29, *range(29)]], ids=["behind", "before"])
+@pytest.mark.parametrize("options", [{"cache": "arguments"}, {"cache_by": lambda row: row}])
+def test_a_hit_that_other_code_may_have_made_protects_no_function(rows, options):
+    """S30.23: each start still gets ten calls further, and a run that has got past its bad rows does so again."""
+    function, storage = task(score, **options), MemoryQueueStorage()
+    results(function, storage, [29])
+    world.calls.clear()
+    spoil(range(15))
+    given_up(function, storage, rows)
+    assert world.taken() == [*range(10)]
+
+    for _ in range(2):
+        assert results(function, storage, rows) == [None if row < 15 else row for row in rows]
+
+
 def test_a_result_of_an_earlier_start_protects_a_function():
     """S30.23: the rows that are left fail in a new way."""
     function, storage = task(score), MemoryQueueStorage()
@@ -191,6 +206,47 @@ def test_failures_in_a_row_stop_the_run_and_the_rest_stays_stored(tolerates):
     world.reset()
     assert run(calls_of(function, range(8), tolerates=tolerates), storage, tasks=[function]) == [*range(8)]
     assert world.taken() == [0, 1, 3, 4, 5, 6, 7]
+
+
+@pytest.mark.parametrize("retries", [0, 2])
+@pytest.mark.parametrize("batches", [False, True])
+def test_the_bad_rows_of_the_last_run_do_not_starve_new_ones(store, retries, batches):
+    """S30.22: between the hits, they fail in a row. Their retries do not keep the new rows back either."""
+    function = task(
+        batched(2)(scores) if batches else score, cache="arguments", retries=retries, retry_delay=60
+    )
+    world.broken.update(ROWS[:20:2])
+    results(function, store, ROWS[:20], give_up_after=3, clock=FakeQueueClock())
+    clock, times = FakeQueueClock(), []
+    began = clock.now()
+    world.hooks[21] = lambda: times.append(clock.now())
+    found = results(function, store, give_up_after=3, clock=clock)
+
+    assert found[22:] == [*ROWS[22:]]
+    assert times == [began] * (not batches)
+
+
+@pytest.mark.parametrize(("size", "calls"), [(1, 4 + 3), (4, 1 + 3)])
+def test_an_outage_ends_a_run_once_the_last_failures_are_allowed_for(size, calls):
+    """S30.22: the allowance is in tasks, so the items of one failed call do not allow as many calls."""
+    function, storage = task(batched(size)(scores), cache="arguments"), MemoryQueueStorage()
+    world.broken.update(range(4))
+    results(function, storage, range(8), give_up_after=5)
+    world.broken.update(ROWS)
+    world.calls.clear()
+    error = given_up(function, storage, ROWS[8:], give_up_after=3)
+
+    assert len(world.calls) == calls
+    assert f"{calls} calls of this function failed in a row" in str(error)
+
+
+def test_values_that_the_last_run_could_not_store_allow_no_more_failures():
+    """S30.22: each of those calls is paid for and lost."""
+    function, storage = task(score, cache="arguments"), MemoryQueueStorage()
+    spoil(ROWS[1:])
+    for _ in range(2):
+        given_up(function, storage, give_up_after=3)
+        assert world.taken()[-1] == 3
 
 
 def test_a_retry_that_is_still_to_come_does_not_delay_the_end():
@@ -443,7 +499,7 @@ def test_a_run_gives_up_in_simulated_time(seed):
 
     with simulate(seed=seed):
         given_up(throttled, give_up_after=2)
-    assert world.calls == [0, 0, 1, 1]
+    assert world.calls == [0] * 11 + [1, 1]
 
 
 @pytest.mark.parametrize(("value", "error"), [(0, ValueError), (2.5, TypeError), (True, TypeError)])

@@ -19,7 +19,7 @@ from durable_queue._engine.attempts.references import default_reference
 from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.drafting import Drafter
 from durable_queue._engine.encrypting import Encrypting
-from durable_queue._engine.handlers.backend import Backend, calling_backend, exit_error
+from durable_queue._engine.handlers.backend import Backend, calling_backend, exit_error, lock_name_of
 from durable_queue._engine.handlers.running_step import RunningStep
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.notices import Notice, time_is_of_real_clock
@@ -170,8 +170,7 @@ class LocalBackend(Backend):
 
     @property
     def lock_name(self) -> str:
-        # Tests that run side by side have the same ids and times.
-        return super().lock_name + (f" {os.getpid()}" if self.services.clock.is_simulated else "")
+        return lock_name_of(self.task, simulated_in=os.getpid() if self.services.clock.is_simulated else None)
 
     def raise_if_exit_fails(self, error: SystemExit) -> None:
         # A child that the handler has forked must exit.

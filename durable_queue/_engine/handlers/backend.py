@@ -73,6 +73,13 @@ class HandlerReturn(NamedTuple):
     plain_calls: Collection[str] = ()
 
 
+def lock_name_of(task: StoredTask, *, simulated_in: int | None = None) -> str:
+    """Return the name of the locks of a task's programs. Under a fake clock, give the id of the queue's process."""
+    name = f"{task.id} {task.created_at.timestamp()}"
+    # Tests that run side by side have the same ids and times.
+    return name if simulated_in is None else f"{name} {simulated_in}"
+
+
 class Backend(ABC):
     """One attempt, on the side of its handler.
 
@@ -181,7 +188,7 @@ class Backend(ABC):
     @property
     def lock_name(self) -> str:
         """The name of the locks of the task's programs, which is the same in each attempt."""
-        return f"{self.task.id} {self.task.created_at.timestamp()}"
+        return lock_name_of(self.task)
 
     def read_request(self) -> bool:
         """Do what `see_request` does, for code that asks its context."""
