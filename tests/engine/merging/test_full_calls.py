@@ -1,5 +1,8 @@
 """A full call starts at once, also while its function waits for items (S35.9)."""
 
+from collections import Counter
+from random import Random
+
 import pytest
 
 from durable_queue import ReasonKind, batched, task
@@ -171,3 +174,42 @@ async def test_the_own_enqueues_are_counted_without_a_read(new_shop, flaky, monk
         await shop.run()
 
     assert (reads, shop.calls) == ([], [[*range(1, 51)]])
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("seed", range(6))
+async def test_during_a_wait_all_full_calls_start_and_no_others(programs, clock, seed):
+    """S35.9: whatever two programs do to the waiting tasks."""
+    dice, sizes = Random(seed), []
+    size = dice.randint(2, 5)
+
+    @task(limit_by=(lambda user: user) if seed % 2 else None)
+    @batched(size, wait=100_000)
+    async def report(events: list[int], user: str) -> None:
+        sizes.append(len(events))
+
+    consumer = await programs.open(tasks=[report], max_concurrent_tasks=dice.choice([1, 3, 8]))
+    other = await programs.open(tasks=[report])
+    await consumer.enqueue(report.bind(0, "a"))
+    await consumer.start()
+    await consumer.drain()
+    for _ in range(60):
+        waiting_ids = [one.id for one in await consumer.get_tasks(status="pending")]
+        verb = dice.choice(["enqueue"] * 4 + ["cancel", "hold", "release", "stop"])
+        if verb == "stop":
+            await consumer.stop()
+            await consumer.start()
+        elif verb == "enqueue":
+            calls = [report.bind(0, dice.choice("abc")) for _ in range(dice.choice([1, 1, 2, 9]))]
+            await dice.choice([consumer, other]).enqueue_all(calls, delay=dice.choice([0, 0, 1]))
+        elif waiting_ids:
+            await getattr(consumer, verb)(dice.choice(waiting_ids))
+        clock.advance(POLL)
+        await consumer.drain()
+        pending = await consumer.get_tasks(status="pending")
+        ready = [
+            one for one in pending if not one.held and (one.next_attempt_at or clock.now()) <= clock.now()
+        ]
+
+        assert max(Counter(one.payload["user"] for one in ready).values(), default=0) < size
+    assert set(sizes[1:]) == {size}

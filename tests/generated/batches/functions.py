@@ -38,6 +38,8 @@ class Functions:
     def _define(self, function: Function):
         name, is_batched = function.name, self._witness.is_batched
         given, returned = (list[str], list[str | Exception]) if is_batched else (str, str)
+        if is_batched and function.returns_dict:
+            returned = dict[str, str | Exception]
 
         def decorate(body):
             if is_batched:
@@ -80,6 +82,8 @@ class Functions:
                 self._witness.failures.update(list(call.items))
                 raise self._passing_error(call, item, seconds=7)
         results = [self._result(call, name, item) for name, item in call.items.items()]
+        if self._witness.is_batched and call.function.returns_dict:
+            return dict(reversed([*zip(call.items.values(), results, strict=True)]))
         if self._witness.is_batched:
             return results
         if isinstance(results[0], Exception):

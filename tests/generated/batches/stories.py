@@ -49,6 +49,11 @@ class Function(NamedTuple):
     child: str
     pauses: bool
 
+    @property
+    def returns_dict(self) -> bool:
+        """Only with a cache are the items of a call distinct, so that each task can have a result of its own."""
+        return bool(self.cache) and self.size % 2 == 0
+
 
 class Job(NamedTuple):
     """A task that the story enqueues.
