@@ -8,19 +8,18 @@ import attrs
 
 from durable_queue._core.failures import failure_of, is_all, leaves_of
 from durable_queue._engine.attempts.runner import RaisedElsewhere
+from durable_queue._engine.attempts.throttling import Throttled, begin_pause
 from durable_queue._engine.limits.limiter import Limiter
 from durable_queue._engine.notices import has_no_retries, keeps_stored_retries
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.checks import ERROR_TEXT_LIMIT, STACK_TRACE_LIMIT, storable
 from durable_queue._util.error_json import text_of
 from durable_queue._util.json_text import JsonText
-from durable_queue.clock import MAX_WAIT, later
 from durable_queue.errors import (
     EffectDoneError,
     EncryptionError,
     FailureKind,
     PayloadError,
-    RetryAfter,
     TaskCancelledError,
     UnknownTaskTypeError,
 )
@@ -44,8 +43,7 @@ def handler_outcome(
     if other := outcome_without_failure(task, error):
         return other
     original = original_of(error)
-    if ends_at := end_of_pause(task, original, at):
-        limiter.pause(task, ends_at)
+    throttled = begin_pause(task, original, limiter, at)
     outcome: GateClosed | Failed
     if gates := task_type.gates_for(original):
         for gate in gates:
@@ -53,8 +51,7 @@ def handler_outcome(
             limiter.close_gate(gate, task)
         outcome = GateClosed(failure=failure_of(original, at=at, attempt=task.attempts), duration=duration)
     else:
-        keeps_retry = is_all(original, RetryAfter) and limiter.keeps_retry(task)
-        outcome = failed_outcome(task, task_type, original, at=at, duration=duration, keeps_retry=keeps_retry)
+        outcome = failed_outcome(task, task_type, original, at=at, duration=duration, throttled=throttled)
         if task_type.defer_on:
             outcome = attrs.evolve(outcome, is_unmatched=True)
     if isinstance(error, RaisedElsewhere):
@@ -72,7 +69,7 @@ def failed_outcome(
     kind: FailureKind = "error",
     may_retry: bool = True,
     duration: timedelta | None = None,
-    keeps_retry: bool = False,
+    throttled: Throttled | None = None,
 ) -> Failed:
     """Return the outcome of an error, consulting the type's `retry_if` and `retry_delay`.
 
@@ -84,7 +81,7 @@ def failed_outcome(
         kind: where the error comes from.
         may_retry: False where the cause rules a retry out.
         duration: how long the attempt took; None where it was not measured.
-        keeps_retry: what `Limiter.keeps_retry` has answered, for a `RetryAfter`.
+        throttled: what `begin_pause` has returned for the error.
     """
     cancels = is_all(error, TaskCancelledError)
     # Describe a group by its first error that is neither a cancellation nor mapped to a gate.
@@ -98,7 +95,7 @@ def failed_outcome(
     )
     delay, is_refused = None, False
     may_retry = may_retry and not cancels
-    retry_at = end_of_pause(task, error, at) if is_all(error, RetryAfter) else None
+    retry_at, keeps_retry = throttled or (None, False)
     has_one_attempt = may_retry and task.retry_policy.max_attempts == 1 and not keeps_retry
     if has_one_attempt and task_type and (retry_at or task_type.lacks_retries):
         runs_once = task_type.signature is not None and task_type.rerun_interrupted is False
@@ -122,22 +119,6 @@ def failed_outcome(
         retry_at=retry_at,
         keeps_retry=keeps_retry,
     )
-
-
-def end_of_pause(task: StoredTask, error: BaseException, at: datetime) -> datetime | None:
-    """Return when the longest pause ends that an error or its group asks for; None without a `RetryAfter`."""
-    waits = [_wait_for(task, leaf, at) for leaf in leaves_of(error) if isinstance(leaf, RetryAfter)]
-    return later(at, max(waits)) if waits else None
-
-
-def _wait_for(task: StoredTask, error: RetryAfter, at: datetime) -> timedelta:
-    seconds = error.seconds
-    # A date has only whole seconds, and the clocks may differ. So the server may still refuse after that date.
-    if error.timestamp is not None and error.timestamp > at.timestamp():
-        seconds = error.timestamp - at.timestamp()
-    if seconds is None:
-        return task.retry_policy.delay_after(max(1, task.attempts))
-    return timedelta(seconds=min(seconds, MAX_WAIT.total_seconds()))
 
 
 def _warn_of_stored_retries(task: StoredTask, task_type: TaskType) -> None:

@@ -23,7 +23,7 @@ import attrs
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.limits.rates import PRUNE_THRESHOLD, microseconds
 from durable_queue._util.times import utc_time
-from durable_queue.clock import QueueClock
+from durable_queue.clock import EPOCH, QueueClock
 from durable_queue.tasks import StoredTask, TaskStatus
 
 logger = logging.getLogger("durable_queue")
@@ -55,6 +55,9 @@ class Pause(NamedTuple):
     ends_at: datetime
 
 
+_NO_PAUSE = Pause(0, EPOCH)
+
+
 @attrs.define(eq=False)
 class _Server:
     """What is known of the server behind one type, or behind one of its keys.
@@ -68,7 +71,7 @@ class _Server:
         awaited: those of them that were running when the last useless pause was counted.
     """
 
-    pause: Pause
+    pause: Pause = _NO_PAUSE
     asked_by: set[str] = attrs.Factory(set)
     is_logged: bool = False
     useless: int = 0
@@ -101,7 +104,7 @@ class Pauses:
         if len(self._servers) >= self._prune_at:
             self._prune(now)
         pause, current = Pause(now + length // _MICROSECOND, ends_at), self.get(task.type, key, now)
-        server = self._servers.setdefault((task.type, key), _Server(pause))
+        server = self._servers.setdefault((task.type, key), _Server())
         if current is None:
             server.asked_by, server.is_logged = set(), False
         if current is None or pause.until > current.until:
@@ -161,19 +164,20 @@ class Pauses:
 
     # Whether the pauses help
 
-    def keeps_retry(self, task: StoredTask, key: str | None) -> bool:
-        """Count an attempt that has raised `RetryAfter`, after `begin`. Return whether it uses up no retry.
+    def count_refusal(self, task: StoredTask, key: str | None) -> int | None:
+        """Count an attempt that has raised `RetryAfter`. A second call for the same attempt gives the same answer.
 
-        A second call for the same attempt gives the same answer.
+        Returns:
+            The number of useless pauses in a row, if the attempt uses up no retry; otherwise None.
         """
         if not _is_throttled(task, attempts_before=task.attempts - 1):
-            return False
-        server = self._servers[task.type, key]
+            return None
+        server = self._servers.setdefault((task.type, key), _Server())
         self._note_running(task, server)
         if not server.awaited:
             server.useless += 1
             server.awaited = set(server.running)
-        return server.useless < MOST_USELESS
+        return server.useless if server.useless < MOST_USELESS else None
 
     def is_tried_alone(self, task: StoredTask) -> bool:
         """Whether no other task of its type or key may start once a ready task has started."""

@@ -12,13 +12,13 @@ import attrs
 from durable_queue._core.children import Ending, NewTasks, conclude_with
 from durable_queue._core.concluding import conclude
 from durable_queue._core.dependencies import settle
-from durable_queue._core.failures import is_all
 from durable_queue._core.operations import find_reported
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt
-from durable_queue._engine.attempts.errors import end_of_pause, failed_outcome, remarks_on_options
+from durable_queue._engine.attempts.errors import failed_outcome, remarks_on_options
 from durable_queue._engine.attempts.local import calling_task
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
+from durable_queue._engine.attempts.throttling import begin_pause
 from durable_queue._engine.caching.cache import Cache
 from durable_queue._engine.client.parts import ClientParts
 from durable_queue._engine.client.writer import Caller, Writer
@@ -27,7 +27,7 @@ from durable_queue._engine.loop.outcome_settings import OutcomeSettings
 from durable_queue._engine.loop.slots import Slots
 from durable_queue._engine.notices import PROGRESS_IS_NO_FRACTION
 from durable_queue._util.checks import check_name
-from durable_queue.errors import DecryptionError, HandOffError, RetryAfter, TaskNotFoundError
+from durable_queue.errors import DecryptionError, HandOffError, TaskNotFoundError
 from durable_queue.outcomes import Outcome, Parked
 from durable_queue.tasks import StoredTask
 
@@ -137,11 +137,9 @@ class HandOffs:
     ) -> Outcome:
         """Return the outcome of a reported error. `may_retry` and `delay` are None unless the reporter knew them."""
         at = self._parts.clock.now()
-        if ends_at := end_of_pause(task, error, at):
-            self._parts.limiter.pause(task, ends_at)
-        keeps_retry = is_all(error, RetryAfter) and self._parts.limiter.keeps_retry(task)
+        throttled = begin_pause(task, error, self._parts.limiter, at)
         task_type = self._parts.registry.types.get(task.type)
-        outcome = failed_outcome(task, task_type, error, at=at, keeps_retry=keeps_retry)
+        outcome = failed_outcome(task, task_type, error, at=at, throttled=throttled)
         # An error from another process has no frames.
         return attrs.evolve(
             outcome,

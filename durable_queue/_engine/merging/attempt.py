@@ -12,9 +12,10 @@ from typing import Any, cast
 from durable_queue._core.failures import is_all
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.attempts.attempt import Attempt, Owner
-from durable_queue._engine.attempts.errors import end_of_pause, failed_outcome
+from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.attempts.returns import last_unused
+from durable_queue._engine.attempts.throttling import begin_pause
 from durable_queue._engine.limits.limiter import Start
 from durable_queue._engine.merging.pools import Merging
 from durable_queue._engine.merging.shared_call import SharedCall
@@ -158,8 +159,9 @@ class BatchedAttempt(Attempt):
     def _begin_pauses(self, call: SharedCall[BatchedAttempt]) -> None:
         # The other members hear of their errors only in the next turn of the loop. Another call could begin before.
         for member in filter(call.has_failed, call.positions):
-            if ends_at := end_of_pause(member.task, call.result_of(member), self._services.clock.now()):
-                self._services.limiter.pause(member.task, ends_at)
+            begin_pause(
+                member.task, call.result_of(member), self._services.limiter, self._services.clock.now()
+            )
 
     def _begin_call(self, subprocesses: object) -> Any:
         """Count as being called from now on, and return the item."""

@@ -116,13 +116,13 @@ async def test_the_length_of_the_pause(queue, given, wait):
 
 @memory_only
 async def test_the_pause_that_is_left_to_the_policy_grows_with_the_attempts(queue, clock):
-    """S14.17."""
+    """S14.17, S14.18: also while those do not count."""
     policy = RetryPolicy.exponential(max_attempts=3, initial_delay=MINUTE)
     task_id = await submit(queue, raising(RetryAfter()), retry_policy=policy)
     await queue.drain()
-    await advance(queue, clock, MINUTE)
-
-    assert (await queue.get_task(task_id)).next_attempt_at == IN_A_MINUTE + 2 * MINUTE
+    for minutes in 1, 2, 4:
+        assert (await queue.get_task(task_id)).next_attempt_at == clock.now() + minutes * MINUTE
+        await advance(queue, clock, minutes * MINUTE)
 
 
 @memory_only
