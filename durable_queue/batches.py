@@ -30,7 +30,7 @@ from durable_queue._util.signatures import BATCHED, BY_POSITION, batched_of, sig
 from durable_queue._util.times import Duration
 from durable_queue.calls import Declaration, Output, declaration_of, source_of
 
-__all__ = ["batched"]
+__all__ = ["batched", "is_batched"]
 
 MAX_SIZE = 10_000
 """The most items in one call. Each of them is a running task, and one write claims them all."""
@@ -140,6 +140,11 @@ def batched(
         return decorated
 
     return decorate
+
+
+def is_batched(function: object) -> bool:
+    """Return whether a function has `batched`. An integration that calls the function itself would merge no calls."""
+    return batched_of(function) is not None
 
 
 def _signature_for_one_item(function: Callable[..., Any]) -> tuple[Signature, int]:

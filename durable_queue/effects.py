@@ -49,6 +49,7 @@ def step_of(context: TaskContext) -> RunningStep | None:
             "with asyncio.to_thread, or mark the task after its last step"
         )
     if len(backend_of(context).item_keys or ()) > 1:
+        backend_of(context).is_marker_refused = True
         raise TaskStateError(
             f"task {context.task_id!r} shares a call of a batched function, and a marker would cover only this one "
             "task; leave the marker out for that function, and let it skip the items whose "

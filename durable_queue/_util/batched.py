@@ -156,8 +156,8 @@ def results_of(returned: object, items: Sequence[object], given: list[Any]) -> S
 def left_out_error() -> LookupError:
     """Return the error of an item that a returned dict lacks. The item is not named, because it may be a secret."""
     return LookupError(
-        "the dict that the batched function has returned lacks this item; use the items as its keys, and give an item "
-        "the value None if a missing result is no failure"
+        "the dict that the batched function has returned lacks this item; its keys must be the items, with their type. "
+        "If a missing result is no failure, give that item the value None"
     )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import logging
 from collections.abc import Callable, Mapping
 from functools import partial
 from pkgutil import resolve_name
@@ -21,18 +22,13 @@ from django.tasks.signals import task_started
 
 import durable_queue
 from durable_queue import Call, TaskContext, TaskFunction
-from durable_queue._engine.notices import Notice, Notices
-from durable_queue._util.signatures import batched_of
+from durable_queue.batches import is_batched
 from durable_queue.django._finding import find_task
 from durable_queue.django._options import options_of
 from durable_queue.django._results import as_json, result_of
 from durable_queue.django._settings import Settings
 
-_IS_NOT_BATCHED = Notice(
-    "not batched",
-    "{} has @batched below Django's @task, so each item gets a call of its own; "
-    "to share calls, write durable_queue's @task in place of Django's",
-)
+logger = logging.getLogger("durable_queue")
 
 raised: dict[str, tuple[Exception, TracebackType | None]] = {}
 """By task id, the error of an attempt in this process, until ``_signals.py`` has seen how the attempt was stored."""
@@ -53,8 +49,13 @@ def function_for(
             f"{path} cannot have cache=True, because the cache does not see the code of a Django task; "
             'use cache_by=... or cache="arguments"'
         )
-    if batched_of(task.func):
-        Notices(path).warn(_IS_NOT_BATCHED)
+    if is_batched(task.func):
+        logger.warning(
+            "%r has @batched below Django's @task, so each item gets a call of its own; "
+            "to share calls, write durable_queue's @task in place of Django's",
+            path,
+            extra={"task_id": None, "task_type": path},
+        )
     for name in "limit_by", "cache_by":
         if options.get(name) is not None:
             options[name] = _with_named_arguments(options[name], name, task)

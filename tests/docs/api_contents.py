@@ -217,6 +217,7 @@ PAGES = [
                 MarkerWriter SyncConnection AsyncConnection SyncAlchemy AsyncAlchemy
                 is_sqlalchemy run_sync run_with_sqlalchemy
             """,
+            "durable_queue.batches": "is_batched",
             "durable_queue.effects": "step_of usual_converter marker_result stored_step note_marker second_marker",
             "durable_queue.tasks": """
                 ACTIVE_STATUSES CLAIMABLE_STATUSES TERMINAL_STATUSES effect_key format_instant to_micros from_micros

@@ -104,12 +104,13 @@ class Backend(ABC):
         exceeded: the timeout of its type, once the handler has been asked to stop because of that.
         item_keys: while it makes the call of a batched function, the idempotency key of each item; otherwise None.
         hides_request: whether other tasks share that call and want it to go on, so that its middleware sees no request.
+        is_marker_refused: whether it has tried to mark an effect in a call of several tasks.
         is_of_test: whether `make_context` has made it.
     """
 
     has_seen_request = has_marked = has_read_dependencies = has_ended = has_returned = False
     has_read_metadata = is_in_middleware = has_read_request = has_asked = has_begun = False
-    hides_request = is_of_test = False
+    hides_request = is_marker_refused = is_of_test = False
     spawned: Sequence[Spawned] = ()
     taken: Sequence[Call[Any]] = ()
     programs: Sequence[StartedProgram] = ()

@@ -45,16 +45,19 @@ class BatchWaits:
 
     Attributes:
         until: by the name of a function, when its wait ends, in `microseconds`.
-        items: counts the ready tasks; None until the queue has its consumer's half.
     """
 
     def __init__(self, clock: QueueClock) -> None:
         self.until: dict[str, int] = {}
-        self.items: ReadyItems | None = None
+        self._ready_items: ReadyItems | None = None
         self._clock = clock
         self._is_default: dict[str, bool] = {}
         self._finishers = 0
         self._expects_enqueues = True
+
+    def count_with(self, items: ReadyItems) -> None:
+        """Take the counts of the ready tasks. A queue that only enqueues has none."""
+        self._ready_items = items
 
     def begin(self, name: str, wait: timedelta | None) -> None:
         """Hold back the next call of a function, given its option `wait`."""
@@ -65,8 +68,12 @@ class BatchWaits:
     def end(self, name: str) -> None:
         """Let the next call of a function start."""
         self.until.pop(name, None)
-        if self.items is not None:
-            self.items.forget(name)
+        if self._ready_items is not None:
+            self._ready_items.forget(name)
+
+    def is_on(self, name: str) -> bool:
+        """Whether a function waits now."""
+        return name in self.until and self.until[name] > microseconds(self._clock)
 
     def end_past_ones(self) -> None:
         """Forget the waits whose time is over."""
@@ -76,11 +83,17 @@ class BatchWaits:
 
     def call_of(self, task: StoredTask) -> object:
         """Return what stands for the call that a task of a waiting function would join."""
-        return None if self.items is None else self.items.key_of(task)
+        return None if self._ready_items is None else self._ready_items.key_of(task)
 
     def has_full_call(self, name: str, task: StoredTask | None, *, without: AbstractSet[object]) -> bool:
-        """Whether the ready tasks of a function fill a call, other than some; with a task, the call of that task."""
-        calls = self.items.full_calls(name) - without if self.items is not None else ()
+        """Whether the ready tasks of a function fill a call.
+
+        Args:
+            name: the function.
+            task: if it is given, only its call counts.
+            without: the keys of calls that do not count.
+        """
+        calls = self._ready_items.full_calls(name) - without if self._ready_items is not None else ()
         return bool(calls) and (task is None or self.call_of(task) in calls)
 
     def end_for_successors(self, tx: Transaction, concluded: Iterable[StoredTask]) -> None:

@@ -40,7 +40,7 @@ from durable_queue.tasks import StoredTask
 class ReadyIndexes:
     """Owns the indexes of ready tasks. A claim searches them through `cache`, `keyed`, `precedence` and `lines`.
 
-    `items` counts the ready tasks of the batched functions that wait.
+    `waiting_items` counts the ready tasks of the batched functions that wait.
     """
 
     def __init__(
@@ -56,7 +56,8 @@ class ReadyIndexes:
             runs_alone=limiter.runs_alone,
             interruption_of=registry.interruption_of,
         )
-        self.items = limiter.waits.items = WaitingItems(limiter.waits, registry, slots, self.keyed.known)
+        self.waiting_items = WaitingItems(limiter.waits, registry, slots, self.keyed.known)
+        limiter.waits.count_with(self.waiting_items)
         self._waits = limiter.waits
         self._clock = clock
         self._latest = EPOCH
@@ -70,7 +71,7 @@ class ReadyIndexes:
         if self.keyed.types:
             self.keyed.observe(tx)
         if self._waits.until:
-            self.items.observe(tx)
+            self.waiting_items.observe(tx)
         if not tx.records:
             return False
         return self.precedence.holds_back or (bool(self.lines.waiters) and self.lines.first_open is not None)
@@ -89,7 +90,7 @@ class ReadyIndexes:
         """Have the next claim find the tasks that others have inserted. The known waits still hold."""
         self.cache.clear()
         self.keyed.expect_arrivals()
-        self.items.expect_arrivals()
+        self.waiting_items.expect_arrivals()
 
     def note_failed_write(self) -> None:
         """Drop what was read ahead. Whatever the write turns out to have stored is given to `observe`."""
@@ -97,7 +98,7 @@ class ReadyIndexes:
 
     def clear(self) -> None:
         """Drop everything, because any stored task may have changed unseen."""
-        for index in self.cache, self.keyed, self.lines, self.precedence, self.items:
+        for index in self.cache, self.keyed, self.lines, self.precedence, self.waiting_items:
             index.clear()
 
     def _leave_out(self, waiter: Waiter) -> None:

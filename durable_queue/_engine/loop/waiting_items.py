@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from datetime import datetime
+from itertools import islice
 from typing import TYPE_CHECKING
 
+from durable_queue._core.ready_cache import MAX_SKIPPED
 from durable_queue._core.transaction import Transaction
 from durable_queue._engine.limits.batch_waits import BatchWaits
 from durable_queue._engine.loop.slots import Slots
@@ -26,33 +28,40 @@ class _Items:
     """The ready tasks of one function.
 
     Attributes:
-        keys: by id, the key of the call that each would join.
-        counts: by key.
-        full: the keys that have at least the tasks of a full call.
+        keys: by id, the key of the call that each would join, and what stands for its item.
+        by_key: how many tasks have each item.
+        full: the keys that have at least the items of a full call.
         is_all: whether the storage has no other ready task of the function.
         next_due: from when on `is_all` may be wrong, because a task becomes due; or None.
     """
 
     def __init__(self) -> None:
-        self.keys: dict[str, CallKey] = {}
-        self.counts: Counter[CallKey] = Counter()
+        self.keys: dict[str, tuple[CallKey, object]] = {}
+        self.by_key: defaultdict[CallKey, Counter[object]] = defaultdict(Counter)
         self.full: set[CallKey] = set()
         self.is_all = False
         self.next_due: datetime | None = None
 
-    def add(self, task_id: str, key: CallKey) -> None:
+    def add(self, task: StoredTask, key: CallKey) -> None:
         """Count a task."""
-        self.keys[task_id] = key
-        self.counts[key] += 1
-        if self.counts[key] >= key.size:
+        # With a cache, a call gets only one of equal items.
+        item = hash(task.payload_text) if key.task_type.cache and not task.takes_outputs else task.id
+        self.keys[task.id] = key, item
+        self.by_key[key][item] += 1
+        if len(self.by_key[key]) >= key.size:
             self.full.add(key)
 
     def discard(self, task_id: str) -> None:
         """Stop counting a task."""
-        if (key := self.keys.pop(task_id, None)) is not None:
-            self.counts[key] -= 1
-            if self.counts[key] < key.size:
-                self.full.discard(key)
+        if task_id not in self.keys:
+            return
+        key, item = self.keys.pop(task_id)
+        counts = self.by_key[key]
+        counts[item] -= 1
+        if not counts[item]:
+            del counts[item]
+        if len(counts) < key.size:
+            self.full.discard(key)
 
 
 class WaitingItems:
@@ -94,7 +103,11 @@ class WaitingItems:
             return set()
         # A pool that is being filled takes its tasks first.
         taken = {key: pool.room for key, pool in merging.pools.items()}
-        return {key for key in items.full if items.counts[key] - taken.get(key, 0) >= key.size}
+        full = {key for key in items.full if len(items.by_key[key]) - taken.get(key, 0) >= key.size}
+        if full and len(items.keys) > MAX_SKIPPED:
+            # A claim would not get to the other calls, and each of its searches would be long and in vain.
+            full &= {key for key, _ in islice(items.keys.values(), MAX_SKIPPED)}
+        return full
 
     def observe(self, tx: Transaction) -> None:
         """Follow a stored transaction."""
@@ -111,7 +124,7 @@ class WaitingItems:
                 items.next_due = min(due, items.next_due or due)
 
     async def refresh(self, tx: Transaction) -> None:
-        """Count the ready tasks that have come in any other way, as far as is needed to find a full call."""
+        """Count the ready tasks that have come in any other way. A large backlog is read only in part."""
         if self._slots.merging is None:
             # The wait has outlasted a stop.
             self._slots.begin_merging()
@@ -124,12 +137,16 @@ class WaitingItems:
             items = self._by_function[name]
             if items.next_due is not None and items.next_due <= tx.now:
                 items.is_all = False
-            if not (items.is_all or self.full_calls(name)):
+            if not self._knows_enough(items, batched.size):
                 await self._read(tx, name, items, batched.size)
+
+    def _knows_enough(self, items: _Items, size: int) -> bool:
+        # One full call is not enough, because a limit of its key may keep it back.
+        return items.is_all or (bool(items.full) and len(items.keys) >= size + MAX_SKIPPED)
 
     async def _read(self, tx: Transaction, name: str, items: _Items, size: int) -> None:
         seen, arrivals = set(items.keys), self._arrivals
-        while not (items.is_all or self.full_calls(name)):
+        while not self._knows_enough(items, size):
             # Each read passes the tasks of the earlier ones, so doubling keeps the reads few.
             head = await tx.storage.read_past(tx.now, max(size, len(seen)), frozenset(seen), types=[name])
             for task in head.tasks:
@@ -141,7 +158,7 @@ class WaitingItems:
 
     def _add(self, items: _Items, task: StoredTask) -> None:
         if (key := self.key_of(task)) is not None:
-            items.add(task.id, key)
+            items.add(task, key)
 
     def expect_arrivals(self) -> None:
         """Have the next `refresh` ask what others have inserted."""

@@ -190,11 +190,18 @@ class BatchedAttempt(Attempt):
         raise call.result_of(self)
 
     def _outcome_of_handler_error(self, task_type: TaskType, error: BaseException) -> Outcome:
-        if self._is_left_out and not self._may_have_returned_early:
-            # The function has answered that it has no such item, and would answer the same again.
+        if self._would_fail_again:
             at, duration = self._services.clock.now(), self._elapsed()
             return failed_outcome(self.task, task_type, error, at=at, may_retry=False, duration=duration)
         return super()._outcome_of_handler_error(task_type, error)
+
+    @property
+    def _would_fail_again(self) -> bool:
+        """Whether a returned dict lacks the item, or a marker was refused. A retry would only repeat the effect."""
+        if self._is_left_out:
+            return not self._may_have_returned_early
+        leader = None if self._call is None else self._call.leader
+        return leader is not None and leader._backend.is_marker_refused
 
     def _end(self, error: BaseException | None) -> None:
         try:

@@ -115,15 +115,19 @@ class Pool:
             merging.ask(self)
             return
         if self.members:
-            self._make_call()
+            # The call has begun during a wait because it seemed to be full, but some of its items were hits.
+            has_to_wait = (
+                self._has_lost_member and not is_full_enough and merging.limiter.waits.is_on(self.task.type)
+            )
+            self._make_call(is_put_back=has_to_wait)
         del merging.pools[self.key]
 
-    def _make_call(self) -> None:
+    def _make_call(self, *, is_put_back: bool = False) -> None:
         members = list(islice(filter(self._arrived.__contains__, self.members), self._size))
         for member in members:
             del self.members[member]
         self._arrived.difference_update(members)
-        call = SharedCall(members, self.starts.pop())
+        call = SharedCall(members, self.starts.pop(), is_put_back=is_put_back)
         self.merging.calls[call] = None
         task_type = self.key.task_type
         assert task_type.batched is not None

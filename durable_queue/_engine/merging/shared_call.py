@@ -42,6 +42,7 @@ class SharedCall(Generic[M]):
     Args:
         members: the attempts, in the order of their claims.
         start: its reservation in the rates.
+        is_put_back: whether to requeue the tasks without calling the function.
 
     Attributes:
         task: one of its tasks, which stands for it in the limits.
@@ -63,7 +64,7 @@ class SharedCall(Generic[M]):
     _results: Sequence[tuple[Any, TracebackType | None]] = ()
     _time_and_jitter: tuple[datetime, float] | None = None
 
-    def __init__(self, members: Sequence[M], start: Start) -> None:
+    def __init__(self, members: Sequence[M], start: Start, *, is_put_back: bool) -> None:
         self.task, self.start = members[0].task, start
         self.unwritten = dict.fromkeys(members)
         self.positions: dict[M, int] = {}
@@ -71,7 +72,7 @@ class SharedCall(Generic[M]):
         self._stopped: set[M] = set()
         for member in members:
             member.enter(self)
-        self.leader = next((member for member in members if member.may_start), None)
+        self.leader = None if is_put_back else next((member for member in members if member.may_start), None)
         if self.leader is None:
             self.end()
         else:

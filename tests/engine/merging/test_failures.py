@@ -302,7 +302,7 @@ async def test_a_pause_in_the_list_holds_back_the_next_call(make_queue, clock, t
 @atomic_only
 @pytest.mark.parametrize(("size", "status"), [(1, "completed"), (2, "failed")])
 async def test_a_marker_is_refused_in_a_call_of_several_tasks(new_shop, storage, size, status):
-    """S35.2: it would cover only the first task."""
+    """S35.2: it would cover only the first task, and a retry would only repeat the effect."""
 
     @contextmanager
     def once(context):
@@ -310,10 +310,23 @@ async def test_a_marker_is_refused_in_a_call_of_several_tasks(new_shop, storage,
         with effects_of(storage) as effects:
             effects.done(context, 0)
 
-    shop = new_shop(size, queue={"middleware": [once]})
+    shop = new_shop(size, retries=3, queue={"middleware": [once]})
     ids = await shop.add([1, 2])
     await shop.run()
 
     assert await statuses(shop.queue, ids) == [status] * 2
     if failure := (await shop.queue.get_task(ids[1])).last_failure:
         assert "a marker would cover only this one task" in failure.error
+
+
+@memory_only
+async def test_the_tasks_of_a_call_that_is_throttled_again_keep_their_retries(new_shop, clock):
+    """S14.18, S35.5: the call counts as one pause, however many tasks it has."""
+    shop = new_shop(20, retries=1)
+    shop.errors = {0: RetryAfter(1)}
+    ids = await shop.add(range(20))
+    await shop.run()
+    await advance(shop.queue, clock, 60)
+
+    assert [*map(len, shop.calls)] == [20] * 11
+    assert set(await statuses(shop.queue, ids)) == {"failed"}

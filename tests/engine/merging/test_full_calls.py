@@ -9,6 +9,7 @@ from durable_queue import ReasonKind, batched, task
 from durable_queue.testing import advance
 from tests.engine.common import MINUTE, atomic_only, memory_only
 from tests.engine.two_programs import POLL
+from tests.helpers.settling import settle
 
 
 async def waiting(new_shop, size, **options):
@@ -159,6 +160,55 @@ async def test_the_items_of_another_process_count_and_are_read_once(programs, cl
 
     assert calls == [[0], [*range(1, 21)]]
     assert len(read) == len(set(read)) == 23
+
+
+@memory_only
+async def test_a_full_call_that_its_key_keeps_back_hides_no_other(new_shop, clock):
+    """S35.9: the tasks become due by time, so the queue has to read them."""
+    options = {"limit_by": lambda currency: currency, "max_concurrent": 1}
+    shop = await waiting(new_shop, 2, queue={"max_concurrent_tasks": 4}, **options)
+    shop.may_return.clear()
+    await shop.add(range(4), "USD")
+    await shop.stall()
+    await shop.add([8, 9], "CHF", delay=1)
+    clock.advance(1)
+    await settle()
+
+    assert shop.calls == [[0, 1], [8, 9]]
+
+
+@atomic_only
+@pytest.mark.parametrize("options", [{"cache": "arguments"}, {"cache_by": lambda numbers: numbers}])
+@pytest.mark.parametrize("others", [[0, 1, 2], [10, 10, 10]], ids=["hits", "repetitions"])
+async def test_hits_and_repetitions_do_not_fill_a_call(new_shop, clock, options, others):
+    """S35.9, S35.10."""
+    shop = new_shop(4, wait=60, **options)
+    await shop.add(range(3))
+    await shop.run()
+    for number in 10, *others, 11, *others, 12, *others:
+        [last] = await shop.add([number])
+        assert await shop.run() == [[0, 1, 2]]
+    await shop.add([13])
+    await shop.run()
+    await advance(shop.queue, clock, MINUTE)
+
+    assert shop.calls == [[0, 1, 2], [10, 11, 12, 13]]
+    assert await shop.attempts([last]) == [1]
+
+
+@memory_only
+@pytest.mark.medium
+async def test_a_full_call_far_behind_other_waiting_tasks_costs_no_search(new_shop, flaky, monkeypatch):
+    """S35.9."""
+    shop = await waiting(new_shop, 2, queue={"storage": flaky})
+    await shop.queue.enqueue_all([shop.price.bind(1, f"currency {number}") for number in range(600)])
+    await shop.add([1, 2])
+    await shop.run()
+    reads = []
+    monkeypatch.setattr(flaky, "read_ahead", lambda *arguments: reads.append(arguments))
+    await shop.add([3], "USD")
+
+    assert (await shop.run(), reads) == ([], [])
 
 
 @memory_only
