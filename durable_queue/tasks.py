@@ -135,8 +135,8 @@ class TaskFailure:
         kind: where it comes from; None if an earlier release wrote it or the storage drops it. Not compared.
         error_class: the module and the qualified name of the error's class, such as ``"builtins.ValueError"``. None if
             no exception was raised, if an earlier release wrote the failure, or if the storage drops it. Not compared.
-        is_throttled: whether the error is a `RetryAfter`, or a group of only such errors. False if an earlier release
-            wrote the failure, or if the storage drops it. Not compared.
+        refusals: how many attempts in a row have ended with `RetryAfter`, including this one. It is 0 for any other
+            failure, if an earlier release wrote the failure, or if the storage drops it. Not compared.
     """
 
     error: str = attrs.field(repr=False)
@@ -147,7 +147,7 @@ class TaskFailure:
     cause_task_id: str | None = None
     kind: FailureKind | None = attrs.field(default=None, eq=False, repr=False)
     error_class: str | None = attrs.field(default=None, eq=False, repr=False)
-    is_throttled: bool = attrs.field(default=False, eq=False, repr=False)
+    refusals: int = attrs.field(default=0, eq=False, repr=False)
 
     def __getstate__(self) -> dict[str, Any]:
         return attrs.asdict(self, recurse=False)
@@ -170,7 +170,7 @@ class TaskFailure:
             "causeTaskId": self.cause_task_id,
             **({} if self.kind is None else {"kind": self.kind}),
             **({} if self.error_class is None else {"errorClass": self.error_class}),
-            **({"throttled": True} if self.is_throttled else {}),
+            **({"refusals": self.refusals} if self.refusals else {}),
         }
 
     @classmethod
@@ -191,7 +191,7 @@ class TaskFailure:
             # A newer release may have more kinds.
             kind=_FAILURE_KINDS.get(reader.text("kind", default=None)),
             error_class=reader.text("errorClass", default=None),
-            is_throttled=reader.boolean("throttled", default=False),
+            refusals=reader.integer("refusals", default=0),
         )
 
 

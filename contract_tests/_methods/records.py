@@ -52,7 +52,7 @@ _OPTIONAL_FIELDS = {
     "limit_key": (None, "For limit_by, the queue decodes the arguments of each ready task again"),
     "last_failure.kind": (None, "The queue has to guess where a failure came from"),
     "last_failure.error_class": (None, "A failure does not name the module of its error"),
-    "last_failure.is_throttled": (False, "Each RetryAfter uses up a retry"),
+    "last_failure.refusals": (0, "Each RetryAfter uses up a retry"),
 }
 """What comes back if an adapter drops the field, and what its users lose."""
 
@@ -300,7 +300,7 @@ class RecordsArea(ContractBase):
             failed_at=T0,
             kind="error",
             error_class="builtins.OSError",
-            is_throttled=True,
+            refusals=2,
         )
         task = make_task(attempts_reset=True, is_replacing=True, limit_key="host", last_failure=failure)
         default, loss = _OPTIONAL_FIELDS[field]

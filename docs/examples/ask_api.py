@@ -33,10 +33,10 @@ def ask(text: str) -> dict[str, str]:
     """Return the new cells of one row."""
     response = client.post("/answers", json={"model": MODEL, "prompt": PROMPT.format(text=text)})
     if response.status_code == 401 or (response.is_error and "insufficient_quota" in response.text):
-        sys.exit(f"The API has refused API_KEY: {response.text}")
+        sys.exit(f"The API refuses this account: {response.text}")
     if response.status_code == 429:
         raise RetryAfter(response.headers.get("Retry-After", 30))
-    if response.status_code in (413, 422):  # not 400, which may also mean an empty account
+    if response.status_code in (413, 422):  # lasting refusals; a 400 may mean an empty account
         return {"error": f"{response.status_code} {response.text}"}
     return {"answer": response.raise_for_status().json()["answer"]}
 

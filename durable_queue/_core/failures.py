@@ -16,7 +16,6 @@ from durable_queue.errors import (
     DecryptionError,
     DependencyFailedError,
     FailureKind,
-    RetryAfter,
     TaskCancelledError,
     TaskExpiredError,
     TaskInterruptedError,
@@ -72,7 +71,6 @@ def failure_of(
         attempt=attempt,
         kind=kind,
         error_class=storable(f"{type(error).__module__}.{type(error).__qualname__}", ERROR_TEXT_LIMIT),
-        is_throttled=is_all(error, RetryAfter),
     )
 
 

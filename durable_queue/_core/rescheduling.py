@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from datetime import datetime, timedelta
 
 from durable_queue._core.scheduling import GROUP, add_extra_run
 from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._core.transitions import changed
+from durable_queue._core.transitions import bring_forward, changed
 from durable_queue._core.trees import walk
 from durable_queue._util.times import utc_time
 from durable_queue.clock import EPOCH, later
@@ -51,6 +51,13 @@ async def reschedule(
     if priority is not None and priority != task.priority:
         await _set_priority(tx, task, priority)
     return task.id
+
+
+async def bring_retries_forward(tx: Transaction, ids: Collection[str], until: datetime) -> None:
+    """Make those of some tasks due that wait for a retry. One that is due after `until` keeps its time."""
+    for task in (await tx.get_many(ids)).values():
+        if task.status is TaskStatus.RETRY_SCHEDULED and tx.now < (task.next_attempt_at or tx.now) <= until:
+            tx.put(bring_forward(task, tx.now))
 
 
 def _why_too_late(task: StoredTask) -> str:

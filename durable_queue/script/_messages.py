@@ -247,7 +247,8 @@ class Messages:
         """Return the note about failed tasks that `run` does not retry."""
         ids = " ".join(short_id(task.id) for task in tasks)
         return (
-            "A task with rerun_interrupted=False was interrupted, and may have had its effect. It is not retried "
+            "A task with rerun_interrupted=False was interrupted, and may have had its effect. If it has, take that "
+            "call out of your input before you pass fresh=True. It is not retried "
             f"until you say so: durable-queue retry {self.file} {ids}"
         )
 

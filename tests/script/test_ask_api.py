@@ -131,7 +131,9 @@ def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
     with desk.started() as process:
         printed, said = process.communicate()
     assert (process.returncode, printed) == (1, "")
-    assert said == "the queue ends: a handler has raised SystemExit\nThe API has refused API_KEY: wrong key\n"
+    assert (
+        said == "the queue ends: a handler has raised SystemExit\nThe API refuses this account: wrong key\n"
+    )
     assert len(desk.api.requests) <= SLOTS
 
     desk.key = desk.api.key
@@ -224,7 +226,7 @@ def test_an_empty_account_ends_the_tool_with_the_text_of_the_server(desk):
 
     assert (process.returncode, said.splitlines()[-1]) == (
         1,
-        f"The API has refused API_KEY: {desk.api.refusal}",
+        f"The API refuses this account: {desk.api.refusal}",
     )
     assert len(desk.api.requests) <= SLOTS
 

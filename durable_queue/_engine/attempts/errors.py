@@ -95,7 +95,7 @@ def failed_outcome(
     )
     delay, is_refused = None, False
     may_retry = may_retry and not cancels
-    retry_at, keeps_retry = throttled or (None, False)
+    retry_at, refusals, keeps_retry = throttled or (None, 0, False)
     has_one_attempt = may_retry and task.retry_policy.max_attempts == 1 and not keeps_retry
     if has_one_attempt and task_type and (retry_at or task_type.lacks_retries):
         runs_once = task_type.signature is not None and task_type.rerun_interrupted is False
@@ -109,8 +109,9 @@ def failed_outcome(
         delay = task_type.delay_for(error) if may_retry else None
         # The Django backend refuses to retry a bad result, through a `retry_if` that the user has not written.
         is_refused = not may_retry and "is_about_result" not in vars(error)
+    failure = failure_of(error, at=at, attempt=task.attempts, leaf=leaf, kind=kind)
     return Failed(
-        failure=failure_of(error, at=at, attempt=task.attempts, leaf=leaf, kind=kind),
+        failure=attrs.evolve(failure, refusals=refusals) if refusals else failure,
         may_retry=may_retry,
         delay=delay,
         cancels=cancels,

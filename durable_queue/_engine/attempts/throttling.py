@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from durable_queue._core.failures import is_all, leaves_of
 from durable_queue._engine.limits.limiter import Limiter
+from durable_queue._engine.limits.refusals import refusals_of
 from durable_queue.clock import MAX_WAIT, later
 from durable_queue.errors import RetryAfter
 from durable_queue.tasks import StoredTask
@@ -17,10 +18,12 @@ class Throttled(NamedTuple):
 
     Attributes:
         retry_at: the end of the pause that it has asked for.
+        refusals: how many attempts in a row have ended so, including this one.
         keeps_retry: whether it uses up no retry.
     """
 
     retry_at: datetime
+    refusals: int
     keeps_retry: bool
 
 
@@ -29,13 +32,14 @@ def begin_pause(task: StoredTask, error: BaseException, limiter: Limiter, at: da
     requests = [leaf for leaf in leaves_of(error) if isinstance(leaf, RetryAfter)]
     if not requests:
         return None
-    is_throttled = is_all(error, RetryAfter)
-    useless = limiter.count_refusal(task) if is_throttled else None
+    pauses, is_throttled = limiter.use_pauses(), is_all(error, RetryAfter)
+    keeps_retry = is_throttled and pauses.count_refusal(task)
+    refusals = refusals_of(task) + 1
     # The wait of the policy has to grow, although the number of the attempt does not.
-    step = task.attempts if useless is None else task.attempts + useless - 1
+    step = max(task.attempts, refusals)
     ends_at = later(at, max(_wait_for(task, request, at, step) for request in requests))
-    limiter.pause(task, ends_at)
-    return Throttled(ends_at, keeps_retry=useless is not None) if is_throttled else None
+    pauses.begin(task, ends_at)
+    return Throttled(ends_at, refusals, keeps_retry) if is_throttled else None
 
 
 def _wait_for(task: StoredTask, error: RetryAfter, at: datetime, step: int) -> timedelta:
@@ -44,5 +48,5 @@ def _wait_for(task: StoredTask, error: RetryAfter, at: datetime, step: int) -> t
     if error.timestamp is not None and error.timestamp > at.timestamp():
         seconds = error.timestamp - at.timestamp()
     if seconds is None:
-        return task.retry_policy.delay_after(max(1, step))
+        return task.retry_policy.delay_after(step)
     return timedelta(seconds=min(seconds, MAX_WAIT.total_seconds()))

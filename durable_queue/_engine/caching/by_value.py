@@ -44,8 +44,8 @@ class IdentifiedCall(NamedTuple):
 
     Attributes:
         task: its record.
-        name: that of its entry.
-        value: the stored form of that value.
+        name: the name of its entry in the cache.
+        value: what `cache_by` has returned, as JSON.
     """
 
     task: StoredTask

@@ -121,6 +121,8 @@ class Retry(Operation[str]):
             mark = len(tx.journal)
             await self.decide(tx)
             suspects[:] = await target.outdated_calls.suspects_in(tx, mark)
+            if not self.keeps_time:
+                await _bring_pause_forward(target, tx, self.task_id)
             return self.task_id
 
         await caller.change(decide, lambda _: self.written(target.consumer))
@@ -147,6 +149,13 @@ class Retry(Operation[str]):
             parts.slots.notify_cancelled(parts.slots.attempts)
         if not self.keeps_time:
             parts.limiter.end_pause(self.task_id)
+
+
+async def _bring_pause_forward(target: Target, tx: Transaction, task_id: str) -> None:
+    """Make the other tasks due that were throttled in the same pause as a task, because that pause is about to end."""
+    pauses = target.limiter.pauses
+    if pauses is not None and (pause := pauses.asked_for_by(task_id)) is not None:
+        await rescheduling.bring_retries_forward(tx, *pause)
 
 
 async def _retry_many(
@@ -251,9 +260,16 @@ class Reschedule(Operation[str]):
         async def decide(tx: Transaction) -> str:
             if self.delay is not None or self.run_at is not None:
                 await _refuse_interrupted(target, tx, self.task_id)
-            return await self.decide(tx, target.drafter.random_bytes)
+            moved = await self.decide(tx, target.drafter.random_bytes)
+            if self._is_for(tx.now):
+                await _bring_pause_forward(target, tx, self.task_id)
+            return moved
 
         return await caller.change(decide, lambda _: self.written(target.consumer))
+
+    def _is_for(self, now: datetime) -> bool:
+        """Whether it makes its task due by now."""
+        return self.delay == timedelta(0) or (self.run_at is not None and self.run_at <= now)
 
     async def decide(self, tx: Transaction, random_bytes: Callable[[int], bytes] = urandom) -> str:
         return await rescheduling.reschedule(
@@ -267,7 +283,7 @@ class Reschedule(Operation[str]):
 
     def written(self, parts: Parts) -> None:
         parts.timers.forget_next_due()
-        if self.delay == timedelta(0) or (self.run_at is not None and self.run_at <= parts.clock.now()):
+        if self._is_for(parts.clock.now()):
             parts.limiter.end_pause(self.task_id)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from durable_queue import RetryAfter
 from durable_queue.testing import advance
-from tests.engine.common import DAY, HOUR, MINUTE, TICK, memory_only, run_all
+from tests.engine.common import DAY, HOUR, MINUTE, TICK, memory_only, run_all, statuses
 from tests.engine.limits.test_pauses import Server
 from tests.helpers.settling import settle
 from tests.helpers.support import Work
@@ -51,6 +51,26 @@ async def test_the_retry_of_a_task_that_has_failed_for_good_ends_its_pause(queue
     await queue.drain()
 
     assert server.calls == [0, 0, 1]
+
+
+@pytest.mark.parametrize("verb", ["retry", "reschedule"])
+async def test_the_other_tasks_that_were_throttled_start_too(make_queue, verb):
+    """S14.19: except for one that a caller has moved."""
+    queue, have_begun = make_queue(max_concurrent_tasks=3), asyncio.Barrier(3)
+
+    async def refuse_once(work, context):
+        if context.attempt == 1:
+            await have_begun.wait()
+            raise RetryAfter(DAY)
+
+    queue.register(Work, refuse_once, retries=1)
+    ids = await queue.enqueue_all([Work(number) for number in range(3)])
+    await run_all(queue)
+    await queue.reschedule(ids[2], delay=2 * DAY)
+    await (queue.retry(ids[0]) if verb == "retry" else queue.reschedule(ids[0], delay=0))
+    await queue.drain()
+
+    assert await statuses(queue, ids) == ["completed", "completed", "retryScheduled"]
 
 
 @memory_only

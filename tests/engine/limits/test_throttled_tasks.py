@@ -34,7 +34,7 @@ def throttled(times, seconds=0):
     return [RetryAfter(seconds) for _ in range(times)]
 
 
-def lost_rows(throttle, *, slots, latency=0.3, rows=60, **options):
+def lost_rows(throttle, *, slots, latency=0.3, rows=60, hopeless=(), **options):
     """Return how many rows fail. An accepted request takes `latency` seconds, and a refused one far less.
 
     Some rows always reach the server later than others, as large uploads do.
@@ -44,11 +44,12 @@ def lost_rows(throttle, *, slots, latency=0.3, rows=60, **options):
         @task(retries=1, **options)
         async def ask(row: int) -> None:
             await clock.sleep_async(0.001 * (row * 7 % 20))
-            if wait := throttle(clock.monotonic()):
+            if wait := 1 if row in hopeless else throttle(clock.monotonic()):
                 raise RetryAfter(wait + 0.000001)
             await clock.sleep_async(latency)
 
         with BlockingQueue(MemoryQueueStorage(), tasks=[ask], max_concurrent_tasks=slots) as queue:
+            queue.wait_all(queue.enqueue_all([ask.bind(row) for row in hopeless]))
             records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(rows)]))
     return sum(record.status != "completed" for record in records)
 
@@ -67,30 +68,62 @@ def test_quicker_rows_do_not_starve_a_throttled_row_of_their_key():
     assert lost_rows(TokenBucket(1, seconds=1), slots=4, limit_by=lambda row: "host") == 0
 
 
+@pytest.mark.medium
+def test_a_row_that_was_always_refused_costs_no_later_row():
+    """S14.18: its useless pauses still count when the other rows come."""
+    assert lost_rows(TokenBucket(1, seconds=1), slots=8, hopeless=[-1]) == 0
+
+
 @memory_only
 @pytest.mark.parametrize("limit_by", [None, lambda work: "host"])
-async def test_a_task_that_waits_for_a_lone_call_says_so_and_starts_after_it(make_queue, limit_by):
+@pytest.mark.parametrize("end", ["return", "minute"])
+async def test_a_head_start_ends_with_its_call_or_after_a_minute(make_queue, clock, limit_by, end):
     """S14.18."""
-    queue, server, may_return = (
-        make_queue(max_concurrent_tasks=2),
-        Refusing({0: throttled(6)}),
-        asyncio.Event(),
-    )
+    queue, may_return = make_queue(max_concurrent_tasks=2), asyncio.Event()
+    server = Refusing({0: throttled(6, seconds=1)})
 
     async def slow_at_last(work, context):
         await server(work, context)
-        await may_return.wait()
+        if work.n == 0:
+            await may_return.wait()
 
-    await submit(queue, slow_at_last, retries=1, limit_by=limit_by)
+    queue.register(Work, slow_at_last, retries=1, limit_by=limit_by)
+    await queue.enqueue(Work(0))
+    await queue.start()
+    await advance(queue, clock, 4 * SECOND)
+    # This task gets through beside the sixth refusal.
+    await queue.enqueue(Work(1), priority=1)
+    await advance(queue, clock, SECOND)
+    clock.advance(1)
     await eventually(lambda: server.calls[0] == 7)
-    waiting = await queue.enqueue(Work(1))
+    waiting = await queue.enqueue(Work(2))
     await settle()
     [reason] = (await queue.explain(waiting)).reasons
+    may_return.set() if end == "return" else clock.advance(MINUTE)
+    await settle()
     may_return.set()
-    await queue.drain()
 
     assert (reason.kind, reason.name, reason.count) == (ReasonKind.LIMIT, "RetryAfter", 1)
-    assert_task(await queue.get_task(waiting), "completed")
+    assert server.calls[2] == 1
+
+
+@memory_only
+async def test_an_accepted_hand_off_shows_that_a_pause_has_helped(make_queue, clock):
+    """S14.18: the outside work never ends here."""
+    queue, throttle = make_queue(max_concurrent_tasks=4), TokenBucket(1, seconds=1)
+
+    async def submit_job(work, context):
+        await asyncio.sleep(0)
+        if wait := throttle(clock.monotonic()):
+            raise RetryAfter(wait)
+        context.hand_off()
+
+    queue.register(Work, submit_job, retries=1)
+    await queue.enqueue_all([Work(number) for number in range(30)])
+    await queue.start()
+    await advance(queue, clock, 40 * SECOND)
+
+    assert (await queue.drain()).handed_off == 30
 
 
 @pytest.mark.medium
@@ -132,7 +165,7 @@ async def test_a_task_that_was_never_throttled_does_not_show_that_a_pause_helps(
 
 @pytest.mark.medium
 def test_refusals_of_calls_that_ran_together_count_as_one_pause():
-    """S14.18: the sixth to the tenth pause are each followed by a lone call."""
+    """S14.18."""
     calls = Counter()
     with simulate() as clock:
 
@@ -145,7 +178,7 @@ def test_refusals_of_calls_that_ran_together_count_as_one_pause():
         with BlockingQueue(MemoryQueueStorage(), tasks=[refuse], max_concurrent_tasks=4) as queue:
             queue.wait_all(queue.enqueue_all([refuse.bind(row) for row in range(4)]))
 
-    assert calls == {0: 11, 1: 7, 2: 7, 3: 7}
+    assert calls == dict.fromkeys(range(4), 11)
 
 
 @memory_only
@@ -218,28 +251,25 @@ async def test_the_next_program_knows_that_a_task_is_throttled(make_queue, clock
 
 
 @memory_only
-async def test_after_a_stop_the_count_waits_for_no_call_that_was_under_way(make_queue, clock):
-    """S14.18: the hand-off of the first task never ends, and keeps the count at one until then."""
-    queue, have_begun, calls = make_queue(max_concurrent_tasks=2), asyncio.Barrier(2), Counter()
+@pytest.mark.parametrize("is_stopped", [False, True])
+async def test_reports_that_always_ask_for_a_pause_end_their_task(queue, is_stopped):
+    """S14.18: such a hand-off is no help, and the queue need not be started when the report comes."""
+    references = []
 
-    async def hand_off_or_refuse(work, context):
-        calls[work.n] += 1
-        if calls[work.n] <= 2:
-            await have_begun.wait()
-        if work.n == 0 and calls[0] == 2:
-            return context.hand_off("job")
-        raise RetryAfter(1)
+    async def hand_off(work, context):
+        references.append(context.hand_off())
 
-    queue.register(Work, hand_off_or_refuse, retries=1)
-    _, refused = await queue.enqueue_all([Work(0), Work(1)])
-    await queue.start()
-    await advance(queue, clock, MINUTE)
-    assert_task(await queue.get_task(refused), "retryScheduled")
-    await queue.stop(grace=0)
-    await queue.start()
-    await advance(queue, clock, MINUTE)
+    task_id = await submit(queue, hand_off, retries=1)
+    for _ in range(11):
+        await queue.drain()
+        if is_stopped:
+            await queue.stop()
+        await queue.fail_hand_off(task_id, RetryAfter(0), reference=references[-1])
+        if is_stopped:
+            await queue.start()
 
-    assert_task(await queue.get_task(refused), "failed")
+    assert_task(await queue.get_task(task_id), "failed")
+    assert len(references) == 11
 
 
 async def test_the_report_of_a_hand_off_is_throttled_alike(queue):
@@ -260,12 +290,55 @@ async def test_the_report_of_a_hand_off_is_throttled_alike(queue):
 
 
 @memory_only
-async def test_the_failure_says_that_its_task_is_throttled(queue, clock):
+async def test_a_task_fails_although_each_program_sees_only_one_refusal(make_queue, clock):
+    """S14.18: as under cron, where it would keep all other tasks from running."""
+    server = Refusing({0: throttled(99, seconds=60)})
+    for start in range(12):
+        queue = make_queue()
+        queue.register(Work, server, retries=1)
+        if not start:
+            await queue.enqueue_all([Work(0), Work(1)])
+        await run_all(queue)
+        await queue.close()
+        clock.advance(10 * MINUTE)
+
+    assert server.calls == {0: 11, 1: 1}
+
+
+@pytest.mark.medium
+def test_a_task_that_is_always_refused_fails_although_the_pauses_help_others():
+    """S14.18: a service would otherwise be paused for most of its time."""
+    calls = Counter()
+    with simulate() as clock:
+
+        @task(retries=1)
+        async def ask(row: int) -> None:
+            calls[row] += 1
+            await clock.sleep_async(1)
+            if row == 0 or calls[row] == 1:
+                raise RetryAfter(60)
+
+        with BlockingQueue(MemoryQueueStorage(), tasks=[ask], max_concurrent_tasks=2) as queue:
+            records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(80)]))
+
+    assert [one.status for one in records] == ["failed"] + ["completed"] * 79
+    assert calls[0] == 61
+
+
+@pytest.mark.slow
+def test_no_row_is_lost_with_more_slots_than_a_task_may_have_refusals():
     """S14.18."""
-    task_id = await submit(queue, Refusing({0: throttled(1, seconds=1)}), retries=math.inf)
-    await advance(queue, clock, SECOND / 2)
+    assert lost_rows(TokenBucket(1, seconds=1), slots=70, rows=80) == 0
+
+
+@memory_only
+async def test_the_failure_has_the_number_of_refusals_in_a_row(queue):
+    """S14.18."""
+    task_id = await submit(queue, Refusing({0: [*throttled(2), RetryAfter(60)]}), retries=math.inf)
+    await queue.drain()
     failure = (await queue.get_task(task_id)).last_failure
 
-    assert (failure.kind, failure.is_throttled, failure.to_json()["throttled"]) == ("error", True, True)
-    assert TaskFailure.from_json(failure.to_json()).is_throttled
-    assert pickle.loads(pickle.dumps(failure)).is_throttled
+    assert (failure.kind, failure.refusals, failure.to_json()["refusals"]) == ("error", 3, 3)
+    assert (
+        TaskFailure.from_json(failure.to_json()).refusals == pickle.loads(pickle.dumps(failure)).refusals == 3
+    )

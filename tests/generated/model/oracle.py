@@ -237,7 +237,7 @@ class Oracle:
         sees_first_line: whether the holder of a key is sought only in the line that begins with its oldest task.
         elapsed: the time that has passed, whatever the clock was set to (S12.4).
         pauses: by type and lane, the latest pause of a `RetryAfter`.
-        kept_retries: how many throttled attempts have used up no retry in this queue.
+        kept_retries: how many throttled attempts have used up no retry.
     """
 
     def __init__(
@@ -311,6 +311,9 @@ class Oracle:
         for owner, pause in self.pauses.items():
             if task_id in pause.asked_by and self._end_of(pause) > self.now:
                 self.pauses[owner] = Pause(self.elapsed, self.now, frozenset())
+                for item in filter(None, map(self.items.get, pause.asked_by)):
+                    if item.status == "retryScheduled" and self.now < item.due <= pause.ends_at:
+                        item.due = self.now
 
     # What callers do.
 
@@ -1243,7 +1246,6 @@ class Oracle:
         self._newest.clear()
         self._rated_starts.clear()
         self.pauses.clear()
-        self.kept_retries = 0
         self._after_expired.clear()
 
     def crash(self) -> None:

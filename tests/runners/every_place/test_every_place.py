@@ -97,7 +97,7 @@ def test_a_task_that_is_throttled_again_keeps_its_retries_for_ten_pauses(place):
         assert [next(starts).attempt for _ in range(11)] == [1] + [2] * 10
 
     assert_task(record, "failed", attempts=2, error_type="RetryAfter")
-    assert record.last_failure.is_throttled
+    assert record.last_failure.refusals == 11
 
 
 def test_a_failure_keeps_the_traceback_with_its_causes(place):

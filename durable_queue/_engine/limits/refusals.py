@@ -1,0 +1,115 @@
+"""Whether the pauses of one server help, and so whether its throttled tasks keep their retries (S14.18).
+
+A task is *throttled* if its last attempt has raised `RetryAfter`. Many servers let only a few requests through after a
+pause, so the other throttled tasks are refused again. They keep their retries, unless the pauses seem to be useless.
+
+A pause has *helped* if the call of a throttled task returns after it. An accepted request takes much longer than a
+refused one. So no further pause counts as useless until the calls that were under way at the last count have ended.
+
+Pauses are also useless if quicker tasks always take the one request that the server lets through. So if other tasks
+succeed while the count grows, a throttled task gets a *head start*: no other task starts for a while.
+
+A server may also refuse one task for ever, while its pauses help all others. So a task with very many refusals in a row
+gets head starts too. If those do not help, it uses up its retries.
+"""
+
+from __future__ import annotations
+
+from durable_queue.tasks import StoredTask, TaskStatus
+
+MOST_USELESS = 10
+"""After how many useless pauses in a row each `RetryAfter` uses up a retry."""
+
+HEAD_START_AFTER = 5
+"""After how many useless pauses in a row a throttled task may get a head start."""
+
+MOST_REFUSALS, HEAD_START_AFTER_REFUSALS = 60, 50
+"""The same two numbers for the refusals of one task. With many slots, it may lose some dozen races by chance."""
+
+HEAD_START = 60_000_000
+"""How many microseconds a head start lasts, unless its call ends sooner."""
+
+
+class Refusals:
+    """The refusals of the server behind one type, or behind one of its keys.
+
+    Attributes:
+        useless: how many pauses in a row have not helped.
+        running: the ids of the throttled tasks that are running again.
+    """
+
+    def __init__(self) -> None:
+        self.useless = 0
+        self.running: set[str] = set()
+        # The tasks of `running` at the last count.
+        self._awaited: set[str] = set()
+        self._useless_at_last_return = 0
+        self._head_start_until = 0
+        self._is_refused_after_hand_off = self._has_counted = False
+
+    def count(self, task: StoredTask, *, is_paused: bool) -> bool:
+        """Count an attempt that has raised `RetryAfter`, and return whether it uses up no retry.
+
+        A second call for the same attempt gives the same answer.
+        """
+        earlier = refusals_of(task)
+        self._is_refused_after_hand_off = task.hand_off_reference is not None
+        if not self._has_counted:
+            # A program that cron starts may see only one pause. Its task would otherwise never fail.
+            self._has_counted, self.useless = True, max(0, earlier - 1)
+        if not earlier:
+            return False
+        self.running.add(task.id)
+        if not (self._awaited or is_paused):
+            self.useless += 1
+            self._awaited = set(self.running)
+        return self.useless < MOST_USELESS and earlier < MOST_REFUSALS
+
+    def gives_head_start(self, task: StoredTask) -> bool:
+        """Whether no other task may start together with a task."""
+        # A task that has taken the request of the last pause may have returned just before that pause was counted.
+        is_overtaken = self.useless >= HEAD_START_AFTER and self._useless_at_last_return >= self.useless - 1
+        return refusals_of(task) >= (1 if is_overtaken else HEAD_START_AFTER_REFUSALS)
+
+    def head_start_until(self, now: int) -> int | None:
+        """Return when the head start of a running task ends, in `microseconds`; None if none has one."""
+        return self._head_start_until if self.running and self._head_start_until > now else None
+
+    def note_start(self, task: StoredTask, now: int) -> None:
+        """Take note of a stored claim."""
+        if refusals_of(task):
+            self.running.add(task.id)
+            self._head_start_until = now + HEAD_START if self.gives_head_start(task) else 0
+
+    def note_change(self, task: StoredTask) -> bool:
+        """Take note of any other stored change, and return whether it ends the call of a throttled task."""
+        has_returned = self._has_returned(task)
+        has_ended = task.id in self.running and (has_returned or task.status is not TaskStatus.RUNNING)
+        if has_ended:
+            self.running.discard(task.id)
+            self._awaited.discard(task.id)
+        if has_ended and has_returned:
+            self.useless = self._head_start_until = 0
+        if has_returned:
+            self._useless_at_last_return = self.useless
+        return has_ended
+
+    def forget_attempts(self) -> None:
+        """Stop waiting for the attempts that were under way."""
+        self.running.clear()
+        self._awaited.clear()
+
+    def _has_returned(self, task: StoredTask) -> bool:
+        """Whether a record shows that the server has accepted the call of its task."""
+        if task.status is TaskStatus.RUNNING:
+            # Outside work may take days. Its start says nothing if it is that work which gets refused.
+            return task.hand_off_reference is not None and not self._is_refused_after_hand_off
+        is_completed = task.status is TaskStatus.COMPLETED and not task.skipped
+        return is_completed or task.children is not None or task.is_postponed
+
+
+def refusals_of(task: StoredTask) -> int:
+    """Return how many of the finished attempts of a ready or running task have lately raised `RetryAfter` in a row."""
+    finished = task.attempts - 1 if task.status is TaskStatus.RUNNING else task.attempts
+    # After a `retry` or a postponement, the failure belongs to an earlier series of attempts.
+    return task.last_failure.refusals if finished > 0 and task.last_failure is not None else 0
