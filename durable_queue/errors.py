@@ -293,8 +293,8 @@ class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
     No call of the function starts until the pause has ended. With `limit_by`, only the calls of the same key wait.
     The attempt fails and uses up a retry, so the function needs `retries`. `retry_if` and `retry_delay` are not asked.
     A task that is throttled again uses up no further retry, until ten pauses in a row have helped no throttled task.
-    It also does after 60 refusals of its own. If quicker tasks keep getting through first, they wait up to a minute for
-    the throttled one. `explain` names that limit "RetryAfter".
+    After 60 refusals in a row, each uses up a retry in any case. If quicker tasks keep getting through first, they wait
+    up to a minute for the throttled one. `explain` names that limit "RetryAfter".
 
     Args:
         seconds: a number, a timedelta, or the text of a ``Retry-After`` header, which may be an HTTP date. A number

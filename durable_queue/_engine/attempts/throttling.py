@@ -35,8 +35,8 @@ def begin_pause(task: StoredTask, error: BaseException, limiter: Limiter, at: da
     pauses, is_throttled = limiter.use_pauses(), is_all(error, RetryAfter)
     keeps_retry = is_throttled and pauses.count_refusal(task)
     refusals = refusals_of(task) + 1
-    # The wait of the policy has to grow, although the number of the attempt does not.
-    step = max(task.attempts, refusals)
+    # The wait of the policy has to grow while it is useless, although the number of the attempt does not.
+    step = max(task.attempts, min(refusals, pauses.count_useless(task) + 1))
     ends_at = later(at, max(_wait_for(task, request, at, step) for request in requests))
     pauses.begin(task, ends_at)
     return Throttled(ends_at, refusals, keeps_retry) if is_throttled else None

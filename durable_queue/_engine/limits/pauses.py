@@ -16,7 +16,7 @@ import attrs
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import was_claimed
 from durable_queue._engine.limits.rates import PRUNE_THRESHOLD, microseconds
-from durable_queue._engine.limits.refusals import Refusals
+from durable_queue._engine.limits.refusals import Refusals, refusals_of
 from durable_queue._util.times import utc_time
 from durable_queue.clock import EPOCH, QueueClock
 from durable_queue.tasks import StoredTask
@@ -26,8 +26,8 @@ logger = logging.getLogger("durable_queue")
 LONG_PAUSE = timedelta(hours=1)
 """A longer pause gets a line in the log."""
 
-_KEEPS_COUNT_FOR = timedelta(days=1)
-"""How long after its last pause a key keeps its count of useless pauses at least."""
+_KEEPS_COUNT_FOR = 600_000_000
+"""For how many microseconds after its last pause a server keeps its count of useless pauses."""
 
 _MICROSECOND = timedelta(microseconds=1)
 
@@ -84,12 +84,9 @@ class Pauses:
 
     def begin(self, task: StoredTask, ends_at: datetime) -> None:
         """Pause the type of a task or one of its keys, unless it has a longer pause already."""
-        key = self._key_of(task)
         now, length = microseconds(self._clock), ends_at - self._clock.now()
-        if len(self._servers) >= self._prune_at:
-            self._prune(now)
-        pause, current = Pause(now + length // _MICROSECOND, ends_at), self.get(task.type, key, now)
-        server = self._servers.setdefault((task.type, key), _Server())
+        server = self._server_of(task)
+        pause, current = Pause(now + length // _MICROSECOND, ends_at), self._pause_of(server, now)
         if current is None:
             server.asked_by, server.is_logged = set(), False
         if current is None or pause.until > current.until:
@@ -97,7 +94,7 @@ class Pauses:
         server.asked_by.add(task.id)
         if length > LONG_PAUSE and not server.is_logged:
             server.is_logged = True
-            _log_long_pause(task, ends_at, is_for_key=key is not None)
+            _log_long_pause(task, ends_at, is_for_key=self._key_of(task) is not None)
 
     def asked_for_by(self, task_id: str) -> tuple[Collection[str], datetime] | None:
         """Return the tasks that have asked for the same pause as a task, and the end of that pause; or None."""
@@ -146,7 +143,7 @@ class Pauses:
         return Pause(until, ends_at) if until > now else None
 
     def _prune(self, now: int) -> None:
-        since = now - _KEEPS_COUNT_FOR // _MICROSECOND
+        since = now - _KEEPS_COUNT_FOR
         self._servers = {
             owner: server
             for owner, server in self._servers.items()
@@ -158,9 +155,20 @@ class Pauses:
 
     def count_refusal(self, task: StoredTask) -> bool:
         """Do what `Refusals.count` does. Call it before `begin`."""
-        key = self._key_of(task)
-        is_paused = self.get(task.type, key, microseconds(self._clock)) is not None
-        return self._servers.setdefault((task.type, key), _Server()).refusals.count(task, is_paused=is_paused)
+        server, now = self._server_of(task), microseconds(self._clock)
+        is_in_use = refusals_of(task) or server.refusals.running
+        if not is_in_use and server.pause.until < now - _KEEPS_COUNT_FOR:
+            # An outage of last week says nothing about the pauses of today.
+            server.refusals = Refusals()
+        return server.refusals.count(task, is_paused=self._pause_of(server, now) is not None)
+
+    def count_useless(self, task: StoredTask) -> int:
+        """Return how many pauses in a row have not helped the type or key of a task."""
+        return self._server_of(task).refusals.useless
+
+    def note_start(self, task: StoredTask) -> None:
+        """Take note of a throttled task that runs again, even if its pause was that of another queue."""
+        self._server_of(task).refusals.note_start(task, microseconds(self._clock))
 
     def gets_head_start(self, task: StoredTask) -> bool:
         """Whether no other task of its type or key may start together with a ready task."""
@@ -189,6 +197,14 @@ class Pauses:
         """Stop waiting for the attempts that were under way, because they may have ended unseen."""
         for server in self._servers.values():
             server.refusals.forget_attempts()
+
+    def _server_of(self, task: StoredTask) -> _Server:
+        owner = task.type, self._key_of(task)
+        if owner not in self._servers:
+            if len(self._servers) >= self._prune_at:
+                self._prune(microseconds(self._clock))
+            self._servers[owner] = _Server()
+        return self._servers[owner]
 
     def _refusals_for(self, task: StoredTask) -> Refusals | None:
         server = self._servers.get((task.type, self._key_of(task)))

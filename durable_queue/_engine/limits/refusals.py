@@ -45,7 +45,8 @@ class Refusals:
         self._awaited: set[str] = set()
         self._useless_at_last_return = 0
         self._head_start_until = 0
-        self._is_refused_after_hand_off = self._has_counted = False
+        self._is_refused_after_hand_off = False
+        self._is_new = True
 
     def count(self, task: StoredTask, *, is_paused: bool) -> bool:
         """Count an attempt that has raised `RetryAfter`, and return whether it uses up no retry.
@@ -54,9 +55,10 @@ class Refusals:
         """
         earlier = refusals_of(task)
         self._is_refused_after_hand_off = task.hand_off_reference is not None
-        if not self._has_counted:
-            # A program that cron starts may see only one pause. Its task would otherwise never fail.
-            self._has_counted, self.useless = True, max(0, earlier - 1)
+        if self._is_new and self.running == {task.id}:
+            # A program that cron starts may see only one pause, and this task has lost no race against another.
+            self.useless = max(0, earlier - 1)
+        self._is_new = False
         if not earlier:
             return False
         self.running.add(task.id)
@@ -67,7 +69,7 @@ class Refusals:
 
     def gives_head_start(self, task: StoredTask) -> bool:
         """Whether no other task may start together with a task."""
-        # A task that has taken the request of the last pause may have returned just before that pause was counted.
+        # The quicker task may return before the refusal of the slower one arrives, and so before the count grows.
         is_overtaken = self.useless >= HEAD_START_AFTER and self._useless_at_last_return >= self.useless - 1
         return refusals_of(task) >= (1 if is_overtaken else HEAD_START_AFTER_REFUSALS)
 
@@ -76,7 +78,7 @@ class Refusals:
         return self._head_start_until if self.running and self._head_start_until > now else None
 
     def note_start(self, task: StoredTask, now: int) -> None:
-        """Take note of a stored claim."""
+        """Take note of an attempt that begins."""
         if refusals_of(task):
             self.running.add(task.id)
             self._head_start_until = now + HEAD_START if self.gives_head_start(task) else 0
@@ -90,6 +92,7 @@ class Refusals:
             self._awaited.discard(task.id)
         if has_ended and has_returned:
             self.useless = self._head_start_until = 0
+            self._is_new = False
         if has_returned:
             self._useless_at_last_return = self.useless
         return has_ended
@@ -102,7 +105,7 @@ class Refusals:
     def _has_returned(self, task: StoredTask) -> bool:
         """Whether a record shows that the server has accepted the call of its task."""
         if task.status is TaskStatus.RUNNING:
-            # Outside work may take days. Its start says nothing if it is that work which gets refused.
+            # Outside work may take days, so a hand-off counts. But some servers accept a job and refuse it later.
             return task.hand_off_reference is not None and not self._is_refused_after_hand_off
         is_completed = task.status is TaskStatus.COMPLETED and not task.skipped
         return is_completed or task.children is not None or task.is_postponed

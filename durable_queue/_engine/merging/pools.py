@@ -59,6 +59,8 @@ class Pool:
         self._has_taken_all = False
         # Whether a member has left since the last call, as a hit does.
         self._has_lost_member = False
+        # If so, it has begun only because its call seemed to be full.
+        self._has_begun_in_wait = merging.limiter.waits.is_on(task.type)
 
     @property
     def room(self) -> int:
@@ -115,11 +117,9 @@ class Pool:
             merging.ask(self)
             return
         if self.members:
-            # The call has begun during a wait because it seemed to be full, but some of its items were hits.
-            has_to_wait = (
-                self._has_lost_member and not is_full_enough and merging.limiter.waits.is_on(self.task.type)
-            )
-            self._make_call(is_put_back=has_to_wait)
+            has_to_wait = self._has_begun_in_wait and merging.limiter.waits.is_on(self.task.type)
+            # Without a hit nothing has changed, so the same tasks would be claimed again at once.
+            self._make_call(is_put_back=has_to_wait and self._has_lost_member and not is_full_enough)
         del merging.pools[self.key]
 
     def _make_call(self, *, is_put_back: bool = False) -> None:

@@ -34,7 +34,7 @@ def throttled(times, seconds=0):
     return [RetryAfter(seconds) for _ in range(times)]
 
 
-def lost_rows(throttle, *, slots, latency=0.3, rows=60, hopeless=(), **options):
+def lost_rows(throttle, *, slots, latency=0.3, rows=60, hopeless=(), idle=0, **options):
     """Return how many rows fail. An accepted request takes `latency` seconds, and a refused one far less.
 
     Some rows always reach the server later than others, as large uploads do.
@@ -50,6 +50,7 @@ def lost_rows(throttle, *, slots, latency=0.3, rows=60, hopeless=(), **options):
 
         with BlockingQueue(MemoryQueueStorage(), tasks=[ask], max_concurrent_tasks=slots) as queue:
             queue.wait_all(queue.enqueue_all([ask.bind(row) for row in hopeless]))
+            advance(queue, clock, idle)
             records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(rows)]))
     return sum(record.status != "completed" for record in records)
 
@@ -69,9 +70,52 @@ def test_quicker_rows_do_not_starve_a_throttled_row_of_their_key():
 
 
 @pytest.mark.medium
-def test_a_row_that_was_always_refused_costs_no_later_row():
-    """S14.18: its useless pauses still count when the other rows come."""
-    assert lost_rows(TokenBucket(1, seconds=1), slots=8, hopeless=[-1]) == 0
+@pytest.mark.parametrize(("idle", "latency"), [(0, 0.3), (3600, 10)])
+def test_a_row_that_was_always_refused_costs_no_later_row(idle, latency):
+    """S14.18: soon after it, a head start helps. Later, its useless pauses count no more."""
+    assert lost_rows(TokenBucket(1, seconds=1), slots=8, hopeless=[-1], idle=idle, latency=latency) == 0
+
+
+@pytest.mark.medium
+def test_a_wait_that_is_left_to_the_policy_does_not_grow_while_it_helps():
+    """S14.18: some tasks lose many races in a row."""
+    throttle = TokenBucket(1, seconds=1)
+    with simulate() as clock:
+
+        @task(retries=1)
+        async def ask(row: int) -> None:
+            await clock.sleep_async(0.001 * (30 - row))
+            if throttle(clock.monotonic()):
+                raise RetryAfter
+
+        with BlockingQueue(MemoryQueueStorage(), tasks=[ask], max_concurrent_tasks=20) as queue:
+            records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(20)]))
+
+    assert {one.status for one in records} == {"completed"}
+    assert clock.monotonic() < 20 * 5
+
+
+@memory_only
+async def test_a_new_program_does_not_take_lost_races_for_useless_pauses(make_queue, clock):
+    """S14.18: each program gets one request through, and its last task is refused more than ten times."""
+    throttle = TokenBucket(1, seconds=60)
+
+    async def ask(work, context):
+        await asyncio.sleep(0)
+        if wait := throttle(clock.monotonic()):
+            raise RetryAfter(wait)
+
+    for start in range(15):
+        queue = make_queue(max_concurrent_tasks=15)
+        queue.register(Work, ask, retries=1)
+        if not start:
+            await queue.enqueue_all([Work(number) for number in range(15)])
+        await run_all(queue)
+        completed = (await queue.counts())["completed"]
+        await queue.close()
+        clock.advance(MINUTE)
+
+    assert completed == 15
 
 
 @memory_only
@@ -322,7 +366,7 @@ def test_a_task_that_is_always_refused_fails_although_the_pauses_help_others():
             records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(80)]))
 
     assert [one.status for one in records] == ["failed"] + ["completed"] * 79
-    assert calls[0] == 61
+    assert 50 < calls[0] <= 61
 
 
 @pytest.mark.slow

@@ -197,6 +197,18 @@ async def test_hits_and_repetitions_do_not_fill_a_call(new_shop, clock, options,
 
 
 @memory_only
+async def test_a_call_with_a_hit_is_not_put_back_for_a_wait_that_began_after_it(new_shop, clock):
+    """S35.9."""
+    shop = new_shop(9, wait=60, cache="arguments", queue={"max_concurrent_tasks": 4})
+    await shop.add([1], "USD")
+    await shop.run()
+    clock.advance(MINUTE)
+    await shop.queue.enqueue_all([shop.price.bind(2), shop.price.bind(3, "USD"), shop.price.bind(1, "USD")])
+
+    assert sorted(await shop.run()) == [[1], [2], [3]]
+
+
+@memory_only
 @pytest.mark.medium
 async def test_a_full_call_far_behind_other_waiting_tasks_costs_no_search(new_shop, flaky, monkeypatch):
     """S35.9."""
