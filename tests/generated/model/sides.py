@@ -374,12 +374,17 @@ class Side:
         is_split = self.oracle.has_split_line
         tries_write = is_split and self._has_conflicts and self._changes_first_line(expect)
         self.oracle.sees_first_line = is_split and not tries_write
+        if way == KEYLESS:
+            # S14.19: that queue makes the change itself, and knows nothing of the stopped queue's pauses.
+            self.oracle.pauses = {}
         expected: Any
         try:
             expected = expect(self.oracle)
         except RefusedError as refused:
             expected = refused.args[0]
         self.oracle.sees_first_line = False
+        if way == KEYLESS:
+            self.oracle.pauses = pauses
         if tries_write and fault is not None and not fault.after_commit:
             expected = "StorageError"
         if isinstance(expected, str) and expected.endswith("Error"):

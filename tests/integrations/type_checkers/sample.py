@@ -365,7 +365,7 @@ async def look_up(hosts: Sequence[str]) -> list[int | Exception]:
 
 @task
 @batched(100)
-def names_of(ids: list[int]) -> dict[int, str | KeyError]:
+def names_of(ids: list[int]) -> dict[int, str | Exception]:
     return {one: str(one) for one in ids}
 
 
