@@ -389,12 +389,14 @@ class Side:
             expected = "StorageError"
         if isinstance(expected, str) and expected.endswith("Error"):
             self.oracle.go_back(before, announced)
-            self.oracle.pauses = pauses
         elif fault is not None and self.oracle.items != before:
             expected = "StorageError"
             if not fault.after_commit:
                 self.oracle.go_back(before, announced)
-                self.oracle.pauses = pauses
+                # A report begins its pause even if it is not stored. Only the end of a pause needs the write.
+                self.oracle.pauses |= {
+                    key: pauses[key] for key in pauses if not self.oracle.pauses[key].asked_by
+                }
         answer: Any
         try:
             is_possible = is_enqueue or self.storage.consumer_mailbox is not None
