@@ -26,7 +26,7 @@ from durable_queue.django._prefix import set_prefix, with_prefix
 from durable_queue.django._running import function_for
 from durable_queue.django._settings import Settings
 
-_IN_TESTS = {"run_in": "thread", "rate_limit": None, "limit_by": None}
+_IN_TESTS = {"run_in": "thread", "rate_limit": None}
 """The options that every task has in tests. Another process would use the real database, and no test wants to wait."""
 
 _DJANGO_COMMANDS = ("manage.py", "django-admin*", "django/__main__.py")

@@ -223,7 +223,8 @@ class Results(SimpleTestCase):
                 own = get_queue().get_task(enqueue(tasks.count_users.bind()))
                 self.assertEqual(own.retry_policy.max_attempts, 1)
 
-    def test_no_rate_limit_applies(self):
+    def test_no_rate_limit_applies_but_the_tasks_keep_their_keys(self):
+        self.assertIsNotNone(get_queue().get_task(finished(jobs.fetch, 0).id).limit_key)
         self.assertEqual([finished(jobs.fetch, page).status for page in (1, 2)], ["SUCCESSFUL"] * 2)
 
 
