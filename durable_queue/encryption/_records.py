@@ -71,10 +71,16 @@ def encrypt(cipher: Cipher, task: StoredTask, before: Pair | None = None) -> Sto
                 copy, field, getattr(stored, field) if is_same else cipher.encrypt(text, Place(name, task.id))
             )
     if task.last_failure is not None or task.failures:
-        known = dict(zip(_failures_of(plain), _failures_of(stored), strict=True))
-        copy.failures = tuple(known.get(one) or _encrypt_failure(cipher, task, one) for one in task.failures)
-        if (last := task.last_failure) is not None:
-            copy.last_failure = known.get(last) or _encrypt_failure(cipher, task, last)
+        # Two refusals at one instant are equal failures, and differ only in their number.
+        pairs = zip(_failures_of(plain), _failures_of(stored), strict=True)
+        known = {(one, one.refusals): encrypted for one, encrypted in pairs}
+
+        def stored_form(failure: TaskFailure) -> TaskFailure:
+            return known.get((failure, failure.refusals)) or _encrypt_failure(cipher, task, failure)
+
+        copy.failures = tuple(map(stored_form, task.failures))
+        if task.last_failure is not None:
+            copy.last_failure = stored_form(task.last_failure)
     return freeze(copy)
 
 

@@ -10,6 +10,7 @@ import pytest
 from durable_queue import BlockingQueue, MemoryQueueStorage, ReasonKind, RetryAfter, TaskFailure, task
 from durable_queue._engine.limits import pauses
 from durable_queue.testing import advance, simulate
+from tests.encryption.support import old
 from tests.engine.common import MINUTE, SECOND, assert_task, memory_only, outcome, run_all, submit
 from tests.helpers.settling import settle
 from tests.helpers.support import Work
@@ -375,14 +376,16 @@ def test_no_row_is_lost_with_more_slots_than_a_task_may_have_refusals():
     assert lost_rows(TokenBucket(1, seconds=1), slots=70, rows=80) == 0
 
 
-@memory_only
-async def test_the_failure_has_the_number_of_refusals_in_a_row(queue):
-    """S14.18."""
-    task_id = await submit(queue, Refusing({0: [*throttled(2), RetryAfter(60)]}), retries=math.inf)
+@pytest.mark.parametrize("storage", ["memory", "sqlite"], indirect=True)
+@pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
+async def test_the_failure_has_the_number_of_refusals_in_a_row(make_queue, keys):
+    """S14.18: also if nothing else tells two failures apart."""
+    queue = make_queue(encryption=keys)
+    task_id = await submit(queue, Refusing({0: throttled(4)}), retries=math.inf)
     await queue.drain()
     failure = (await queue.get_task(task_id)).last_failure
 
-    assert (failure.kind, failure.refusals, failure.to_json()["refusals"]) == ("error", 3, 3)
+    assert (failure.kind, failure.refusals, failure.to_json()["refusals"]) == ("error", 4, 4)
     assert (
-        TaskFailure.from_json(failure.to_json()).refusals == pickle.loads(pickle.dumps(failure)).refusals == 3
+        TaskFailure.from_json(failure.to_json()).refusals == pickle.loads(pickle.dumps(failure)).refusals == 4
     )
