@@ -198,7 +198,7 @@ class Program:
         can_go_elsewhere = act.verb in ENQUEUES or self._storage.consumer_mailbox is not None
         queue = self._second if act.way == "elsewhere" and can_go_elsewhere else self.queue
         listed = self._witness.listed
-        if act.verb in ("retry", "reschedule") and act.target in self._throttled:
+        if act.verb in ("retry", "replay", "reschedule") and act.target in self._throttled:
             # Only if the call succeeds does it end the pause of that task (S14.19). The queue walk judges that.
             self._may_be_unpaused.add(self._throttled[act.target])
         match act.verb:
