@@ -10,6 +10,8 @@ from operator import is_, or_
 from types import NoneType, UnionType
 from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 
+from durable_queue._util.checks import is_hashable
+
 LEFT_OUT = object()
 """Stands for the result of an item that a returned dict lacks."""
 
@@ -134,7 +136,7 @@ def results_of(returned: object, items: Sequence[object], given: list[Any]) -> S
         return [None] * len(items)
     way_out = "return one result for each item, in their order, and an exception for an item that has failed"
     if isinstance(returned, Mapping):
-        if all(map(_can_be_key, items)):
+        if all(map(is_hashable, items)):
             return [_value_for(item, returned) for item in items]
         flaw, way_out = "has returned a dict, but its items cannot be keys", "return a list in their order"
     elif not isinstance(returned, list | tuple):
@@ -159,14 +161,6 @@ def left_out_error() -> LookupError:
         "the dict that the batched function has returned lacks this item; its keys must be the items, with their type. "
         "If a missing result is no failure, give that item the value None"
     )
-
-
-def _can_be_key(item: object) -> bool:
-    try:
-        hash(item)
-    except TypeError:
-        return False
-    return True
 
 
 def _value_for(item: object, results: Mapping[Any, Any]) -> Any:

@@ -198,3 +198,12 @@ def instant_before(now: datetime, when: Duration | datetime | None, what: str) -
     if when is None or isinstance(when, datetime):
         return when and check_instant(when, what)
     return now - check_delay(when, what)
+
+
+def is_hashable(value: object) -> bool:
+    """Return whether a value can be the key of a dict. A tuple can only if all its items can."""
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True

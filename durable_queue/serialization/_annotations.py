@@ -33,6 +33,7 @@ from typing import (
 import attrs
 from cattrs.cols import is_namedtuple
 
+from durable_queue._util.checks import is_hashable
 from durable_queue.serialization._pydantic import all_marks, field_infos, is_model, is_of
 
 _T = TypeVar("_T")
@@ -396,15 +397,7 @@ def _filled(hint: Any, variables: Mapping[Any, Any], module: str | None) -> Any:
     new = [_filled(argument, variables, module) for argument in old]
     if origin is Annotated:
         # cattrs looks hooks up by type, and metadata may be a dict.
-        new[1:] = [each if _is_hashable(each) else None for each in old[1:]]
+        new[1:] = [each if is_hashable(each) else None for each in old[1:]]
     if all(map(is_, old, new)):
         return hint
     return union_of(new) if is_union(hint) else origin[new[0] if len(new) == 1 else tuple(new)]
-
-
-def _is_hashable(value: object) -> bool:
-    try:
-        hash(value)
-    except TypeError:
-        return False
-    return True

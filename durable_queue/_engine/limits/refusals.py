@@ -23,8 +23,11 @@ MOST_USELESS = 10
 HEAD_START_AFTER = 5
 """After how many useless pauses in a row a throttled task may get a head start."""
 
-MOST_REFUSALS, HEAD_START_AFTER_REFUSALS = 60, 50
-"""The same two numbers for the refusals of one task. With many slots, it may lose some dozen races by chance."""
+HEAD_START_AFTER_REFUSALS = 50
+"""After how many refusals in a row a task gets head starts. With many slots, it may lose dozens of races by chance."""
+
+MOST_REFUSALS = 60
+"""After how many refusals in a row each `RetryAfter` of a task uses up a retry."""
 
 HEAD_START = 60_000_000
 """How many microseconds a head start lasts, unless its call ends sooner."""
@@ -112,7 +115,7 @@ class Refusals:
 
 
 def refusals_of(task: StoredTask) -> int:
-    """Return how many of the finished attempts of a ready or running task have lately raised `RetryAfter` in a row."""
+    """Return how many attempts in a row have raised `RetryAfter`, for a task that is ready or running."""
     finished = task.attempts - 1 if task.status is TaskStatus.RUNNING else task.attempts
     # After a `retry` or a postponement, the failure belongs to an earlier series of attempts.
     return task.last_failure.refusals if finished > 0 and task.last_failure is not None else 0

@@ -59,7 +59,7 @@ class Pool:
         self._has_taken_all = False
         # Whether a member has left since the last call, as a hit does.
         self._has_lost_member = False
-        # If so, it has begun only because its call seemed to be full.
+        # During a wait, a pool begins only if its call seems to be full.
         self._has_begun_in_wait = merging.limiter.waits.is_on(task.type)
 
     @property
