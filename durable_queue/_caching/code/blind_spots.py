@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import sys
+import threading
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import PurePath
@@ -82,10 +83,10 @@ def is_read(part: Part, reach: Reach) -> bool:
 def _has_opaque_data(part: Part, parts: Parts) -> bool:
     value = part.variable.value
     is_descriptor = part.kind is Kind.MEMBER and inherited(type(value), "__get__") is not None
-    if is_descriptor or _can_be_closed(value):
+    if is_descriptor or _is_client(value):
         return False
     opaque = (one for one in part.objects if parts.describer.is_opaque(one))
-    return any(not (is_client_or_logger(one) or _belongs_to_parser(one, part)) for one in opaque)
+    return any(not (_is_client_or_logger(one) or _belongs_to_parser(one, part)) for one in opaque)
 
 
 def _belongs_to_parser(value: object, part: Part) -> bool:
@@ -96,16 +97,16 @@ def _belongs_to_parser(value: object, part: Part) -> bool:
     return any(attributes_of(value).get("_parser", parser) is parser for parser in parsers)
 
 
-def is_client_or_logger(value: object) -> bool:
+def _is_client_or_logger(value: object) -> bool:
     """Whether an object is a logger, a client or the like, on whose contents no result should depend."""
     if is_a(value, (logging.Logger, logging.LoggerAdapter)) or _is_state_of_standard_library(value):
         return True
     level = [value]
     for _ in range(_LEVELS):
-        if any(map(_can_be_closed, level)):
+        if any(map(_is_client, level)):
             return True
         level = list(islice((held for one in level for held in _held_by(one)), _MOST_HELD))
-    return any(map(_can_be_closed, level))
+    return any(map(_is_client, level))
 
 
 def _is_state_of_standard_library(value: object) -> bool:
@@ -116,7 +117,10 @@ def _is_state_of_standard_library(value: object) -> bool:
     )
 
 
-def _can_be_closed(value: object) -> bool:
+def _is_client(value: object) -> bool:
+    """Whether an object can be closed, or is the usual place for one client in each thread."""
+    if is_a(value, threading.local):
+        return True
     # Up to Python 3.12, a `Path` has `__exit__`.
     return not is_a(value, PurePath) and any(inherited(type(value), name) is not None for name in _CLOSING)
 

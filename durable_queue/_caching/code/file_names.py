@@ -7,13 +7,14 @@ Which folder goes with which name is not known, so all pairs count.
 
 from __future__ import annotations
 
+import dis
 import os
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 
-from durable_queue._caching.code.instructions import texts_of
+from durable_queue._caching.code.instructions import LOADS_ATTRIBUTE, instructions_of, nested_in, texts_of
 from durable_queue._caching.code.parts import Part
 from durable_queue._caching.code.reach import Reach
 from durable_queue._caching.files import looks_like_file_name
@@ -37,9 +38,15 @@ def file_names_in(variables: Iterable[Part], reach: Reach) -> tuple[dict[str, st
     Returns:
         The strings that are paths as they stand, and those that are joined to a folder.
     """
-    texts = {part.variable.value: part.name for part in variables if type(part.variable.value) is str}
+    compared_texts, compared_names = _only_compared(reach)
+    texts = {
+        part.variable.value: part.name
+        for part in variables
+        if type(part.variable.value) is str and compared_names.isdisjoint(part.variable.words[-1:])
+    }
     for function in reach.functions:
-        texts.update((text, repr(text)) for text in texts_of(function.__code__) if text not in texts)
+        constants = (text for text in texts_of(function.__code__) if text not in compared_texts)
+        texts.update((text, repr(text)) for text in constants if text not in texts)
     modules = [
         file for function in reach.functions if type(file := function.__globals__.get("__file__")) is str
     ]
@@ -55,6 +62,34 @@ def file_names_in(variables: Iterable[Part], reach: Reach) -> tuple[dict[str, st
         paths = sorted(elsewhere, key=lambda path: not os.path.isfile(path))[:_MOST_FILES]
         joined = {path: elsewhere[path] for path in paths if path not in found}
     return found, joined
+
+
+def _only_compared(reach: Reach) -> tuple[set[str], set[str]]:
+    """Return the constant strings and the names of variables that some code only compares, and so never opens."""
+    texts: dict[str, bool] = {}
+    names: dict[str, bool] = {}
+    for code in (inner for function in reach.functions for inner in nested_in(function.__code__)):
+        instructions = instructions_of(code)
+        for index, one in enumerate(instructions):
+            is_compared = texts if one.opcode in dis.hasconst else names
+            for value in one.argval if type(one.argval) is tuple else (one.argval,):
+                if type(value) is str and one.opname.startswith("LOAD_"):
+                    is_compared[value] = is_compared.get(value, True) and _is_compared(instructions, index)
+    return set(filter(texts.get, texts)), set(filter(names.get, names))
+
+
+def _is_compared(instructions: Sequence[dis.Instruction], index: int) -> bool:
+    """Whether the value that an instruction loads goes to a comparison, `in`, `startswith` or `endswith`."""
+    before = instructions[index - 1]
+    if before.opname in LOADS_ATTRIBUTE and before.argval in ("startswith", "endswith"):
+        return True
+    above = 0
+    for one in islice(instructions, index + 1, None):
+        if not one.opname.startswith("LOAD_"):
+            # The other operand may lie above the value on the stack.
+            return above <= 1 and one.opname in ("COMPARE_OP", "CONTAINS_OP")
+        above += dis.stack_effect(one.opcode, one.arg)
+    return False
 
 
 def _in_other_folders(

@@ -322,7 +322,7 @@ for call in work.price.bind(), work.Shop(1).price.bind(), work.Shop(2).price.bin
 @pytest.mark.skipif(not shutil.which("gcc"), reason="needs a C compiler")
 @pytest.mark.long
 def test_a_function_that_nuitka_has_compiled_is_cached_only_by_its_arguments():
-    """S29.14, S29.16."""
+    """S29.16."""
     Path("source").mkdir()
     Path("source/work.py").write_text(COMPILED)
     build = [sys.executable, "-m", "nuitka", "--mode=module", "--lto=no", "--quiet", "source/work.py"]

@@ -66,6 +66,12 @@ BLIND_SPOTS = {
         "a string (NAME)",
     ),
     "joinpath": ("FOLDER = Path('prompts')", "FOLDER.joinpath('ask.txt')", "a string ('ask.txt')"),
+    "string that is compared and opened": (
+        "",
+        "__name__ == 'prompt.txt' or Path('prompt.txt')",
+        "a string ('prompt.txt')",
+    ),
+    "string beside a comparison": ("A = 1", "['prompt.txt', A == 1]", "a string ('prompt.txt')"),
     "namespace package": ("import spaced.text", "spaced.text.build()", "an edit of spaced.text"),
     "section without its parser": (CONFIG + "PART = CONFIG['a']", "PART['b']", "the contents of PART"),
 }
@@ -84,7 +90,7 @@ def files():
 
 @pytest.mark.parametrize("case", BLIND_SPOTS)
 def test_a_blind_spot_is_named_in_every_run_until_the_user_takes_over(edited, files, case):
-    """S29.12, S29.14: neither way of taking over repeats the call."""
+    """S29.12: neither way of taking over repeats the call."""
     definitions, body, words = BLIND_SPOTS[case]
     options = ["cache=True", "cache=True", "cache=True, version=1", "cache='arguments'"]
 
@@ -100,7 +106,7 @@ def test_a_blind_spot_is_named_in_every_run_until_the_user_takes_over(edited, fi
 
 
 def test_by_arguments_an_attribute_that_cannot_be_compared_is_still_named(edited):
-    """S29.14: two instances would otherwise share their results in silence."""
+    """Two instances would otherwise share their results in silence."""
     source = """
 class Tool:
     def __init__(self):
@@ -123,6 +129,13 @@ ORDINARY = {
         LIBRARY + "API = of_library(a=of_library(a=of_library(a=threading.Lock())))",
         "bool(API)",
     ),
+    "one client for each thread": ("LOCAL = threading.local()", "hasattr(LOCAL, 'client')"),
+    "object with such clients": (LIBRARY + "API = of_library(a=[threading.local()])", "bool(API)"),
+    "name that is compared": ("", "Path(__file__).name == 'prompt.txt'"),
+    "name on the left": ("A = Path()", "'prompt.txt' != A.name"),
+    "names that are looked through": ("A = Path()", "A.name in ('prompt.txt', 'out/ask.txt')"),
+    "end of a name": ("A = Path()", "A.name.endswith('prompt.txt')"),
+    "global that is compared": ("A, SKIP = Path(), 'prompt.txt'", "A.name == SKIP"),
     "own client": (
         "class Api:\n def close(self): pass\nAPI = Api()\nAPI.h = struct.Struct('H')",
         "bool(API)",
@@ -160,7 +173,6 @@ ORDINARY = {
 
 @pytest.mark.parametrize("case", ORDINARY)
 def test_an_ordinary_script_writes_nothing(edited, files, case):
-    """S29.14."""
     definitions, body = ORDINARY[case]
 
     runs = [edited(definitions + function(body), helpers=HELPERS) for _ in range(2)]
@@ -170,7 +182,6 @@ def test_an_ordinary_script_writes_nothing(edited, files, case):
 
 @pytest.mark.parametrize("names", ["'prompt.txt'", "'prompts' / 'ask.txt'"])
 def test_a_file_beside_the_module_is_named_from_any_working_directory(edited, files, monkeypatch, names):
-    """S29.14."""
     monkeypatch.chdir("spaced")
 
     [warning] = edited(function(f"(Path(__file__).parent / {names}).read_text()")).warnings
@@ -179,7 +190,7 @@ def test_a_file_beside_the_module_is_named_from_any_working_directory(edited, fi
 
 
 def test_a_package_with_an_init_file_is_compared_and_gets_no_warning(edited, files):
-    """S29.14: that is the way out which the warning names."""
+    """That is the way out which the warning names."""
     Path("spaced/__init__.py").touch()
 
     assert edited("import spaced.text" + function("spaced.text.build()")).warnings == []
@@ -197,7 +208,6 @@ def test_a_package_with_an_init_file_is_compared_and_gets_no_warning(edited, fil
     ],
 )
 def test_an_executable_is_named_unless_it_is_a_script_or_binary(edited, name, content, warnings):
-    """S29.14."""
     Path(name).write_bytes(content)
     Path(name).chmod(0o777)
 
@@ -217,14 +227,13 @@ def test_an_executable_is_named_unless_it_is_a_script_or_binary(edited, name, co
     ],
 )
 def test_the_objects_of_real_libraries(edited, definitions, warnings):
-    """S29.14."""
     logged = edited(definitions + function("X is None")).warnings
 
     assert ["the contents of X" in text for text in logged] == [True] * warnings
 
 
 def test_a_global_file_that_changes_during_the_call_is_named_also_at_a_hit(edited):
-    """S29.15: an editor may have saved it, and no later edit is noticed."""
+    """An editor may have saved it, and no later edit is noticed."""
     source = APPEND + "PAGE = Path('page')"
     options = ["cache=True", "cache=True, version=1", "cache='arguments'"]
 
@@ -236,7 +245,6 @@ def test_a_global_file_that_changes_during_the_call_is_named_also_at_a_hit(edite
 
 
 def test_a_global_file_that_is_written_and_returned_gets_no_warning(edited):
-    """S29.15."""
     source = (
         APPEND + "PAGE = Path('page')" + function("append(PAGE) and PAGE").replace("-> object", "-> Path")
     )
@@ -245,7 +253,6 @@ def test_a_global_file_that_is_written_and_returned_gets_no_warning(edited):
 
 
 def test_a_returned_file_that_does_not_exist_is_named_also_at_a_hit(edited):
-    """S29.15."""
     runs = [edited(function("Path('out')").replace("-> object", "-> Path")) for _ in range(2)]
 
     words = "'f' has returned the Path of a file that does not exist"
@@ -274,7 +281,6 @@ def table(rows: list[int], name: str) -> list[Path]:
 
 @pytest.mark.parametrize("runs", [[[0, 1, 2]], [[0], [0, 1]]], ids=["two calls", "a hit and a call"])
 def test_a_returned_file_that_another_call_changes_is_named(edited, runs):
-    """S29.15."""
     for rows in runs:
         last = edited(ROWS, f"table.bind({rows}, 'out')")
 
@@ -283,12 +289,10 @@ def test_a_returned_file_that_another_call_changes_is_named(edited, runs):
 
 
 def test_a_file_that_is_only_passed_on_gets_no_warning(edited):
-    """S29.15."""
     assert edited(ROWS, "table.bind([0, 1], 'out {}')").warnings == []
 
 
 def test_a_plain_call_is_named_only_inside_an_uncached_task(edited):
-    """S29.15."""
     callers = "\n".join(
         f"@task(cache={cache})\ndef g{cache}() -> object: return [f(), f()]" for cache in (False, True)
     )
@@ -300,7 +304,6 @@ def test_a_plain_call_is_named_only_inside_an_uncached_task(edited):
 
 
 def test_a_function_that_is_registered_without_its_cache_is_no_plain_call(edited, caplog):
-    """S29.15."""
     f = as_coroutine(edited.load(function("1")).f)
     with BlockingQueue(MemoryQueueStorage()) as queue:
         queue.register(f, cache=False)
@@ -312,7 +315,7 @@ def test_a_function_that_is_registered_without_its_cache_is_no_plain_call(edited
 @pytest.mark.parametrize("is_coroutine", [False, True])
 @pytest.mark.parametrize("is_read", [False, True])
 def test_metadata_counts_only_if_the_function_itself_reads_it(caplog, is_read, is_coroutine):
-    """S29.15: a later queue repeats the warning for its hit."""
+    """A later queue repeats the warning for its hit."""
 
     @contextmanager
     def logging_tenant(context):
