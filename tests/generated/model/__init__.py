@@ -3,5 +3,5 @@
 import pytest
 
 pytest.register_assert_rewrite(
-    "tests.generated.model.latest", "tests.generated.model.sides", "tests.generated.model.walk"
+    "tests.generated.model.keys", "tests.generated.model.sides", "tests.generated.model.walk"
 )

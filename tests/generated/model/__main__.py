@@ -8,7 +8,14 @@ from functools import partial
 from tests.generated.model.changes import story_of_changes, story_of_one_key, story_of_retries
 from tests.generated.model.databases import postgres_schema, sqlite_file
 from tests.generated.model.pauses import story_of_pauses
+from tests.generated.model.stories import story
 from tests.generated.model.walk import go, tell_stories
+
+STORIES = {
+    False: (story, story_of_changes, story_of_pauses),
+    True: (story, story_of_changes, story_of_retries, story_of_one_key),
+}
+"""The kinds of stories, by whether their tasks have deduplication keys."""
 
 
 def main() -> None:
@@ -37,15 +44,13 @@ def main() -> None:
                 shrink=not options.no_shrink,
                 database=database,
             )
-        tell_stories(range(options.seed, options.seed + options.stories), database)
-        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_changes)
-        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_retries)
-        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_one_key)
-        tell_stories(range(options.seed, options.seed + options.stories), database, story_of_pauses)
+        numbers = range(options.seed, options.seed + options.stories)
+        for keys, kinds in STORIES.items():
+            for draw in kinds:
+                tell_stories(numbers, database, draw, keys=keys)
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
-        f"and {options.stories} stories each of trees, changes, retries, one key and pauses: "
-        "all as the clauses say"
+        f"and {options.stories} stories of each kind: all as the clauses say"
     )
 
 

@@ -1,11 +1,10 @@
-"""Which cases of ``replace=True`` and `reschedule` a walk reaches. A walk that misses one proves nothing about it."""
+"""Which cases of `reschedule` a walk reaches. A walk that misses one proves nothing about it."""
 
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterator
 from contextlib import contextmanager
 
-from durable_queue import StoredTask
-from tests.generated.model.changes import WRONG_CALLS, WRONG_MOVES, Call, Move
+from tests.generated.model.changes import Move
 from tests.generated.model.changing import ChangingOracle
 from tests.generated.model.oracle import Item
 from tests.generated.model.sides import Fault, Way
@@ -14,15 +13,10 @@ STOPPED = "while stopped"
 """The way of a call that another queue makes while there is no consumer."""
 
 _STATES = {
-    "replace": "free, pending, delayed, held, parked, following, owned, with dependents, bounded by max_delay",
-    "behind": "running, retrying, handed off, requeued, gated, interrupted, parent, asked to stop",
-    "between": "stop, crash, failed write, cancel, retry, expiry, retention, plain call, rotate, clock",
-    "call": "elsewhere, while stopped, write lost, answer lost",
-    "call refused": ", ".join([*WRONG_CALLS, "other function", "holder has inputs", "holder has depends_on"]),
-    "time": "pending, delayed, held, following, retrying, requeued, with inputs, extra run",
+    "time": "pending, delayed, held, retrying, requeued, with inputs, extra run",
     "priority": "pending, running, parent, with its tree, without a part of its tree",
     "move": "elsewhere, while stopped, write lost, answer lost",
-    "move refused": ", ".join([*WRONG_MOVES, "ended", "running", "parent", "expiry", "planned run"]),
+    "move refused": "ended, running, parent, expiry, planned run",
 }
 ALL = tuple(f"{kind}: {state}" for kind, states in _STATES.items() for state in states.split(", "))
 
@@ -32,57 +26,6 @@ class Cases:
 
     def __init__(self) -> None:
         self.reached: Counter[str] = Counter()
-        self._since: defaultdict[str, set[str]] = defaultdict(set)
-        self._last: dict[str, str] = {}
-
-    def note_event(self, what: str) -> None:
-        """Note what happens between two replacing calls."""
-        for events in self._since.values():
-            events.add(what.removesuffix(" leaf"))
-
-    @contextmanager
-    def of_call(
-        self, oracle: ChangingOracle, call: Call, way: Way, records: Sequence[StoredTask]
-    ) -> Iterator[None]:
-        """Enclose a call with a deduplication key."""
-        key, before = call.node.deduplication_key, oracle.saved()
-        holder = next((before[one.id] for one in reversed(oracle.holders(key))), None)
-        yield
-        if not call.replace:
-            self._since[key] |= {"plain call"} if holder and oracle.items == before else set()
-        elif call.wrong:
-            self._count("call refused", call.wrong)
-        elif oracle.items != before:
-            self._count_way("call", way)
-            self._count_between(key, before)
-            self._since[key] = {"failed write"} if isinstance(way, Fault) else set()
-            now = oracle.holders(key)[-1]
-            self._last[key] = now.id
-            if holder is None:
-                self._count("replace", "free")
-            elif holder.has_started:
-                self._count("behind", *_states(holder, oracle))
-            else:
-                is_parked = any(task.id == holder.id and task.hold_reason == "parked" for task in records)
-                self._count("replace", *(["parked"] if is_parked else _states(holder, oracle)))
-                if call.node.delay and now.due < oracle.now + call.node.delay:
-                    self._count("replace", "bounded by max_delay")
-        elif isinstance(way, Fault):
-            self._count("call", "write lost")
-            self._since[key].add("failed write")
-        elif holder and holder.node.type != call.node.type:
-            self._count("call refused", "other function")
-        elif holder:
-            self._count("call refused", "holder has inputs" if holder.inputs else "holder has depends_on")
-
-    def _count_between(self, key: str, before: dict[str, Item]) -> None:
-        if key in self._last:
-            last, since = before.get(self._last[key]), self._since[key]
-            if last is None:
-                since = set() if since & {"purge", "delete"} else {"retention"}
-            elif last.reason == "TaskExpiredError":
-                since = since | {"expiry"}
-            self._count("between", *since)
 
     @contextmanager
     def of_move(self, oracle: ChangingOracle, task_id: str, move: Move, way: Way) -> Iterator[None]:
@@ -91,11 +34,9 @@ class Cases:
         yield
         item = before.get(task_id)
         changed = {one for one, now in oracle.items.items() if now != before.get(one)}
-        if move.wrong:
-            self._count("move refused", move.wrong)
-        elif item is None:
+        if item is None:
             return
-        elif changed:
+        if changed:
             self._count_way("move", way)
             self._count_change(oracle, item, move, changed)
         elif not item.is_active or item.every:
@@ -130,22 +71,13 @@ class Cases:
 
 def _states(item: Item, oracle: ChangingOracle) -> list[str]:
     is_delayed = item.due is not None and item.due > oracle.now
-    is_requeued = item.has_started and item.status == "pending"
     states = {
         "pending": item.status == "pending" and not is_delayed,
         "delayed": is_delayed and item.status != "retryScheduled",
         "held": item.held,
-        "following": item.status == "waiting" and item.follows,
-        "owned": item.parent or item.is_input,
-        "with dependents": any(item.id in one.depends_on for one in oracle.items.values()),
         "running": item.holds_slot,
         "retrying": item.status == "retryScheduled",
-        "handed off": item.status == "running" and not item.holds_slot,
-        "requeued": is_requeued,
-        "gated": is_requeued and item.node.type == "single" and not oracle.is_gate_open,
-        "interrupted": item.status != "running"
-        and (item.interruptions or (is_requeued and item.is_interrupted)),
+        "requeued": item.has_started and item.status == "pending",
         "parent": item.children,
-        "asked to stop": item.asked_to_stop,
     }
     return [state for state, applies in states.items() if applies]

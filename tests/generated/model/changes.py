@@ -13,8 +13,6 @@ from tests.generated.model.stories import HOUR, Event, Growth, story
 KEYS = ("d1", "d2")
 """The trees use these keys too."""
 
-WRONG_CALLS = ("no key", "only max_delay", "depends_on", "outputs", "enqueue_all", "graph")
-WRONG_MOVES = ("nothing", "two times", "negative")
 TARGETS = ("any", "delayed", "user", "parent", "running", "retrying", "held", "expiring", "planned")
 NEIGHBOURS = ("dependent", "with depends_on", "with input", "as input")
 
@@ -64,17 +62,15 @@ OPENINGS = (
 
 
 class Call(NamedTuple):
-    """One `enqueue` with a deduplication key.
+    """One `enqueue` with a deduplication key. A walk without keys makes a plain call of it.
 
     Attributes:
         replace: None leaves the option out.
-        wrong: one of `WRONG_CALLS`, for a call that has to be refused.
     """
 
     node: Node
     max_delay: timedelta | None = None
     replace: bool | None = True
-    wrong: str | None = None
 
 
 class Move(NamedTuple):
@@ -83,14 +79,12 @@ class Move(NamedTuple):
     Attributes:
         target: one of `TARGETS`.
         delay: from now on; a negative one is given only as `run_at`.
-        wrong: one of `WRONG_MOVES`, for a call that has to be refused.
     """
 
     target: str
     delay: timedelta | None = None
     is_run_at: bool = False
     priority: int | None = None
-    wrong: str | None = None
 
 
 def story_of_changes(seed: int, length: int) -> list[Event]:
@@ -201,7 +195,7 @@ class _Dice(Random):
 
     def change(self, *, moves: float) -> Event:
         change = self._move() if self.random() < moves else self._call()
-        needs_lock = not change.wrong and (isinstance(change, Move) or change.replace)
+        needs_lock = isinstance(change, Move) or change.replace
         what = "change while stopped" if self.random() < 0.08 and needs_lock else "change"
         return self._event(what)._replace(change=change)
 
@@ -230,13 +224,13 @@ class _Dice(Random):
         )
         if is_plain:
             return Call(node, replace=self.choice((None, False)))
-        return Call(node, self._maybe(0.5, HOUR, 2 * HOUR, 3 * HOUR), wrong=self._maybe(0.1, *WRONG_CALLS))
+        return Call(node, self._maybe(0.5, HOUR, 2 * HOUR, 3 * HOUR))
 
     def _move(self) -> Move:
         delay = self._maybe(0.65, timedelta(0), timedelta(0), HOUR, 2 * HOUR, 3 * HOUR, -HOUR)
         priority = self._maybe(1 if delay is None else 0.2, -1, 0, 1, 2, 3)
         is_run_at = bool(delay) and (delay < timedelta(0) or self.random() < 0.3)
-        return Move(self.choice(TARGETS), delay, is_run_at, priority, self._maybe(0.05, *WRONG_MOVES))
+        return Move(self.choice(TARGETS), delay, is_run_at, priority)
 
     def _maybe(self, chance: float, *values):
         return self.choice(values) if self.random() < chance else None

@@ -1,60 +1,17 @@
-"""What the clauses say about changing work that waits: ``replace=True`` and `reschedule`."""
+"""What the clauses say about changing work that waits: `reschedule`, and errors that close a gate."""
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import datetime
 
 import attrs
 
 from tests.generated.model.oracle import Item, Oracle, RefusedError
-from tests.generated.model.plans import Node, Plan
+from tests.generated.model.plans import Plan
 
 
 class ChangingOracle(Oracle):
-    """An oracle whose callers may change their minds.
-
-    Attributes:
-        knows_foreign: whether the consumer has the type "foreign"; otherwise such tasks are parked (S16.5).
-    """
-
-    knows_foreign = True
-
-    def replace(self, plan: Plan, max_delay: timedelta | None, *, elsewhere: bool, is_stopped: bool) -> str:
-        """S2.16, S2.17, S2.20: return the id of the task that has the arguments of the one call in the plan."""
-        [node] = plan.nodes.values()
-        created = self.created_at(elsewhere=elsewhere)
-        if not self._keeps_children:
-            # Of the walk's storages, the one without children has no steps either.
-            raise RefusedError("NotImplementedError")
-        holder = self.items.get(self._holder(node.deduplication_key))
-        if holder and holder.node.type != node.type and not holder.asked_to_stop:
-            raise RefusedError("TaskStateError")
-        if holder and not holder.has_started:
-            self._rewrite(holder, node)
-        else:
-            older = [one.id for one in self.holders(node.deduplication_key)]
-            keyless = attrs.evolve(plan, nodes={node.name: attrs.evolve(node, deduplication_key=None)})
-            new = self.items[self._store(keyless, created)[node.name]]
-            new.node = attrs.evolve(new.node, deduplication_key=node.deduplication_key)
-            # The queue that has the lock gives the number.
-            new.is_from_elsewhere = is_stopped
-            if holder:
-                new.status, new.follows = "waiting", frozenset(older)
-                new.wait_behind(older)
-            holder = new
-        holder.is_replacing = True
-        if max_delay is not None and holder.due is not None:
-            holder.due = min(holder.due, holder.place[0] + max_delay)
-        return holder.id
-
-    def _rewrite(self, item: Item, node: Node) -> None:
-        others = [self.items[one] for one in set(item.dependencies) - item.behind if one in self.items]
-        if item.inputs or any(one.node.deduplication_key != node.deduplication_key for one in others):
-            raise RefusedError("TaskStateError")
-        metadata = {**self._captured, **(node.metadata or {})}
-        item.node = attrs.evolve(node, group=item.node.group, policy=item.node.policy, metadata=metadata)
-        item.due, item.has_turn_time = None if node.delay is None else self.now + node.delay, False
-        item.expires = None if node.expires_in is None else self.now + node.expires_in
+    """An oracle whose callers may change their minds."""
 
     def reschedule(self, task_id: str, at: datetime | None, priority: int | None, extra_id: str) -> str:
         """S6.12 to S6.14: return the id of the task that was moved; `extra_id` is for an extra run."""
@@ -78,7 +35,7 @@ class ChangingOracle(Oracle):
 
     def _move(self, item: Item, at: datetime) -> None:
         """S6.12."""
-        if item.status == "running" or item.children or item.outlasts or _expires_by(item, at):
+        if item.status == "running" or item.children or _expires_by(item, at):
             raise RefusedError("TaskStateError")
         due = at if at > self.now else None
         inputs = self._below([item], _is_waiting_input)
@@ -140,14 +97,11 @@ class ChangingOracle(Oracle):
         }
         super()._add_tasks(item, how, attrs.evolve(plan, nodes=nodes))
 
-    def _is_within_limits(self, node: Node) -> bool:
-        return (self.knows_foreign or node.type != "foreign") and super()._is_within_limits(node)
-
 
 def _expires_by(item: Item, at: datetime) -> bool:
     return item.expires is not None and item.attempts == 0 and item.expires <= at
 
 
 def _is_waiting_input(item: Item) -> bool:
-    is_waiting = item.status in ("pending", "waiting") and not (item.children or item.outlasts)
+    is_waiting = item.status in ("pending", "waiting") and not item.children
     return is_waiting and (item.is_owned or item.is_input or item.has_turn_time)

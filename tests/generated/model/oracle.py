@@ -2,6 +2,8 @@
 
 Nothing here is taken from the engine, and nothing is clever: no index, no cascade, no plan. A task is an `Item`, and
 `Oracle.rest` goes over all of them again and again until no clause changes anything any more.
+
+The oracle knows no deduplication keys. Their clauses allow several outcomes, so the laws in `keys` judge them instead.
 """
 
 from __future__ import annotations
@@ -39,13 +41,10 @@ class Item:
         is_input: whether it was stored only because another task takes its output.
         is_input_of_root: whether it is an input that has never had a parent, or a child that was dropped.
         inherits_group: whether it got its group from its first user or from the task that added it.
-        dependencies: those that it was stored with, and those that the queue has added before it became a parent.
-        later: those that the queue has added since.
+        dependencies: the tasks that it waits for before its handler is called.
         turn: the dependencies that it has from its user.
         has_turn_time: whether `due` is from its user.
-        behind: the other dependencies that only have to end first: the queue has added them, or they held its key.
-        follows: the active tasks of its key that it was stored behind, or that its caller has named.
-        outlasts: the tasks of its tree that it waits for before it ends.
+        dropped: the dependencies that `fresh` has added: its old children whose handlers were still running.
         held_with_owner: whether its hold is not its own.
         held_spawns: what it has spawned while it was held.
         tolerated: those of them whose failure gives a default.
@@ -70,7 +69,6 @@ class Item:
         is_unstorable: whether it has failed because the tasks that it would add were refused.
         roots: the tasks at the root of the cascade that ended it; several when they ended together.
         is_confirmed: whether a caller has cancelled it by its id after that cascade.
-        is_replacing: whether a replacing call has given it its arguments.
         is_run: whether a schedule has made it.
         every: the interval of the schedule `node.name`, while this is its planned run.
         written_at: when that planned run was last changed.
@@ -90,12 +88,9 @@ class Item:
     is_input: bool = False
     is_input_of_root: bool = False
     inherits_group: bool = False
-    later: tuple[str, ...] = ()
     turn: frozenset[str] = frozenset()
     has_turn_time: bool = False
-    behind: frozenset[str] = frozenset()
-    follows: frozenset[str] = frozenset()
-    outlasts: frozenset[str] = frozenset()
+    dropped: frozenset[str] = frozenset()
     held_with_owner: bool = False
     held_spawns: frozenset[str] = frozenset()
     tolerated: frozenset[str] = frozenset()
@@ -124,7 +119,6 @@ class Item:
     is_unstorable: bool = False
     roots: frozenset[str] = frozenset()
     is_confirmed: bool = False
-    is_replacing: bool = False
     is_run: bool = False
     every: timedelta | None = None
     written_at: datetime | None = None
@@ -135,7 +129,7 @@ class Item:
     @property
     def depends_on(self) -> tuple[str, ...]:
         """Its dependencies, and then its children."""
-        return tuple(dict.fromkeys([*self.dependencies, *(use.task for use in self.children), *self.later]))
+        return tuple(dict.fromkeys([*self.dependencies, *(use.task for use in self.children)]))
 
     @property
     def outputs(self) -> set[str]:
@@ -157,9 +151,7 @@ class Item:
     @property
     def is_owned(self) -> bool:
         """Whether it belongs to those that take its output (S23.7)."""
-        return (self.is_input_of_root or bool(self.parent)) and not (
-            self.node.key or self.node.deduplication_key
-        )
+        return (self.is_input_of_root or bool(self.parent)) and not self.node.key
 
     @property
     def waits_for_turn(self) -> bool:
@@ -175,21 +167,10 @@ class Item:
         """Whether a new user revives it (S23.14)."""
         return self.can_resume or (self.is_active and (self.held_with_owner or self.waits_for_turn))
 
-    def wait_behind(self, ids: Iterable[str]) -> None:
-        """Wait until some tasks have ended, however they end."""
-        added = tuple(one for one in ids if one not in self.depends_on)
-        self.behind |= set(added)
-        self.tolerated |= set(added)
-        if self.children:
-            self.later += added
-        else:
-            self.dependencies += added
-
-    def defer(self, ids: Sequence[str]) -> None:
-        """Wait behind some active tasks, if it has yet to start."""
-        if self.status in ("pending", "waiting") and not self.children and set(ids) - set(self.depends_on):
-            self.wait_behind(ids)
-            self.status = "waiting"
+    @property
+    def own_dependencies(self) -> list[str]:
+        """Those that the queue has not added."""
+        return [one for one in self.depends_on if one not in self.turn | self.dropped]
 
     @property
     def error_type(self) -> str | None:
@@ -234,7 +215,6 @@ class Oracle:
 
     Attributes:
         events: what is announced, as names of events and ids, in an order that fits.
-        sees_first_line: whether the holder of a key is sought only in the line that begins with its oldest task.
         elapsed: the time that has passed, whatever the clock was set to (S12.4).
         pauses: by type and lane, the latest pause of a `RetryAfter`.
         kept_retries: how many throttled attempts have used up no retry.
@@ -246,7 +226,7 @@ class Oracle:
         self.now = now
         self.items: dict[str, Item] = {}
         self.events: list[tuple[str, str]] = []
-        self.is_paused = self.sees_first_line = False
+        self.is_paused = False
         self.left_to_successor: set[str] = set()
         self.is_gate_open = True
         self.elapsed = timedelta(0)
@@ -260,7 +240,6 @@ class Oracle:
         self._newest: dict[bool, datetime] = {}
         self._sequences: Mapping[str, int] = {}
         self._causes: Mapping[str, str | None] = {}
-        self._stopping: set[tuple[str, str]] = set()
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
         self._after_expired: dict[str, tuple[datetime, timedelta]] = {}
@@ -334,7 +313,7 @@ class Oracle:
         nodes, parents = _with_inheritance(plan, by, self._captured)
         held = by is not None and by.held
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
-        stands_for, names, follows = self._fold(plan, first, by, may_settle=self._is_prompt or not elsewhere)
+        stands_for, names = self._fold(plan, first)
         idle = {one for one in stands_for.values() if one in self.items and self.items[one].is_set_aside}
         new: dict[str, Item] = {}
         for name in names:
@@ -360,16 +339,6 @@ class Oracle:
                 due=None if node.delay is None else self.now + node.delay,
                 expires=None if node.expires_in is None else self.now + node.expires_in,
             )
-            holders = {one.id for one in self.holders(node.deduplication_key)}.intersection(named)
-            new[task_id].follows = frozenset(holders | {follows.get(name)} - {None})
-            if self._keeps_children:
-                new[task_id].wait_behind([follows[name]] if name in follows else [])
-                if node.policy != "run":
-                    # S2.10: a holder that the caller has named only has to end, too.
-                    new[task_id].behind |= holders
-                    new[task_id].tolerated |= holders
-            elif name in follows:
-                new[task_id].dependencies = tuple(dict.fromkeys([*dependencies, follows[name]]))
         if _has_ring({item.id: item.depends_on for item in new.values()}):
             raise RefusedError("DependencyCycleError")
         self._give_turns(new, stands_for, {plan.ids[name] for name in plan.asked})
@@ -414,12 +383,12 @@ class Oracle:
     ) -> None:
         """S23.13: each input waits for the turn of its first user."""
 
-        def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...], tuple[str, ...]]:
-            behind = tuple(sorted(item.behind))
+        def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...]]:
             if item.id in asked and item.node.is_turn_beside and item.inputs:
-                named = dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)
-                return item.due, tuple(one for one in named if one not in behind), behind
-            return None, (), behind
+                return item.due, tuple(
+                    dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)
+                )
+            return None, ()
 
         turns = {item.id: own_turn(item) for item in new.values()}
         order: list[Item] = []
@@ -434,9 +403,7 @@ class Oracle:
         def needs(item: Item, other: Item) -> bool:
             return item is other or any(needs(new[one], other) for one in item.needed if one in new)
 
-        def pass_down(
-            root: Item, user: Item, at: datetime | None, after: tuple[str, ...], behind: tuple[str, ...]
-        ) -> None:
+        def pass_down(root: Item, user: Item, at: datetime | None, after: tuple[str, ...]) -> None:
             inputs = [
                 new[one]
                 for one in dict.fromkeys(use.task for use in user.inputs)
@@ -451,24 +418,21 @@ class Oracle:
             for item in reversed(inputs):
                 first, strict = first_users[item.id]
                 if any(item is one for one in fresh):
-                    added = tuple(one for one in dict.fromkeys(after + behind) if one not in item.depends_on)
+                    added = tuple(one for one in after if one not in item.depends_on)
                     item.dependencies, item.turn = added + item.dependencies, frozenset(added)
-                    item.tolerated |= set(added) - set(after)
                     item.has_turn_time = bool(at) and not item.due
                     item.due = max(filter(None, (at, item.due)), default=None)
-                    pass_down(root, item, at, after, behind + turns[item.id][2])
+                    pass_down(root, item, at, after)
                 elif (
                     self._keeps_children
                     and not set(strict) <= set(turns[root.id][1])
                     and not needs(root, first)
                 ):
                     item.tolerated |= item.turn
-                    pass_down(root, item, at, after, behind)
+                    pass_down(root, item, at, after)
 
         first_users: dict[str, tuple[Item, tuple[str, ...]]] = {}
-        for one in sorted(
-            new, key=lambda one: (turns[one][0] or self.now, bool(turns[one][1] or turns[one][2]))
-        ):
+        for one in sorted(new, key=lambda one: (turns[one][0] or self.now, bool(turns[one][1]))):
             visit(new[one])
         left = {item.id for item in new.values() if item.is_input}
         for item in order:
@@ -481,7 +445,7 @@ class Oracle:
             one for one in item.taken if self.items[one].is_set_aside and not self.items[one].is_owned
         )
         if item.parent:
-            self._revive(ids, shares=item.turn | item.behind, held=item.held)
+            self._revive(ids, shares=item.turn, held=item.held)
         else:
             others, at = (
                 set(item.depends_on) - item.taken,
@@ -493,7 +457,7 @@ class Oracle:
         if policy == "run" or all(self._state(one) in (*ACTIVE, "completed") for one in awaited):
             active = [self.items[one] for one in awaited if self._state(one) in ACTIVE]
             before = active + self._below(active, lambda one: one.is_active, lambda one: one.needed)
-            shares = others.union(*(one.needed for one in before if not one.outlasts))
+            shares = others.union(*(one.needed for one in before))
             resumed = self._revive(ids, at, bool(active), shares, held=held)
             turn = [self.items[one] for one in sorted(others) if self._state(one) in ACTIVE]
             first = turn + [item for item in resumed if item.children]
@@ -522,7 +486,7 @@ class Oracle:
         delayed += self._below(delayed, lambda item: item.waits_for_turn or item.id in resumed)
         delayed = [item for item in delayed if item.waits_for_turn]
         for item in delayed:
-            edges = item.turn.difference(shares, *(one.behind for one in delayed))
+            edges = item.turn.difference(shares)
             if (at or is_after) and self._keeps_children:
                 item.tolerated |= edges
             else:
@@ -532,50 +496,17 @@ class Oracle:
                 item.due = at and min(at, item.due)
         return list(resumed.values())
 
-    def _will_do_the_work(self, holder: Item, node: Node, spawner: Item | None) -> bool:
-        """S2.10."""
-        tree = [holder, *self._below([holder])]
-        has_begun = any(
-            one.status == "running" or one.children or one.steps or not one.is_active for one in tree
-        )
-        needed = self._below([holder], lambda one: one.is_active, lambda one: one.outputs & one.needed)
-        return not (
-            any(one.asked_to_stop or one.outlasts for one in (holder, *needed))
-            or any(one is spawner for one in tree)
-            or (has_begun and not node.deduplicate_running)
-        )
-
-    def _fold(
-        self, plan: Plan, first: list[str], by: Item | None, *, may_settle: bool
-    ) -> tuple[dict[str, str], list[str], dict[str, str]]:
-        """S2.3, S2.11, S22.6, S22.11: return the id for each name, the new names, and whom some of these follow."""
-        follows: dict[str, str] = {}
-        stands_for: dict[str, str] = {}
-        holders: dict[str, str] = {}
-        types = {item.id: item.node.type for item in self.items.values()}
-        names, new, used = list(first), [], {use.task for use in plan.returned}
+    def _fold(self, plan: Plan, first: list[str]) -> tuple[dict[str, str], list[str]]:
+        """S22.6: return the id for each name that is reached, and the names of the tasks that are new."""
+        names, new = list(first), {}
         for name in names:
-            node, task_id = plan.nodes[name], plan.ids[name]
-            if key := node.deduplication_key:
-                if key not in holders and (holder := self._holder(key, may_settle=may_settle)):
-                    if self._will_do_the_work(self.items[holder], node, by):
-                        holders[key] = holder
-                    else:
-                        follows[name] = holder
-                task_id = holders.setdefault(key, task_id)
-            stands_for[name] = task_id
-            if task_id not in types:
-                types[task_id] = node.type
-                new.append(name)
-                used |= {use.task for use in node.inputs}
-                names += dict.fromkeys(use.task for use in node.inputs if use.task not in names)
-                if not self._keeps_children and any(
-                    use.task not in _without_default(node.inputs) for use in node.inputs
-                ):
+            inputs = plan.nodes[name].inputs
+            if plan.ids[name] not in self.items and plan.ids[name] not in new:
+                new[plan.ids[name]] = name
+                names += dict.fromkeys(use.task for use in inputs if use.task not in names)
+                if not self._keeps_children and {use.task for use in inputs} - _without_default(inputs):
                     raise RefusedError("NotImplementedError")
-        if any(types[stands_for[name]] != plan.nodes[name].type for name in used):
-            raise RefusedError("TaskStateError")
-        return stands_for, new, follows
+        return {name: plan.ids[name] for name in names}, list(new.values())
 
     def learn_sequences(self, sequences: Mapping[str, int]) -> None:
         """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
@@ -678,8 +609,8 @@ class Oracle:
         going = [item for item in self.items.values() if item.status == "waiting" and item.id not in tree]
         going, needed = list(filter(counts, going)), set()
         for item in going:
-            for one in self._needs(item) & tree.keys() - needed:
-                if tree[one].is_active and not self._is_successor(item, one):
+            for one in (item.needed | item.outputs) & tree.keys() - needed:
+                if tree[one].is_active:
                     needed.add(one)
                     going += [] if one in named else [tree[one]]
         reached = [item for item in tree.values() if item.id in named or item.id not in needed]
@@ -688,7 +619,7 @@ class Oracle:
     def _cancel_trees(
         self, chosen: Sequence[Item], *, is_group: bool = False, force: bool = False
     ) -> set[str]:
-        """S23.7, S2.15: again and again, since a task outside may fall too."""
+        """S23.7: again and again, since a task outside may fall too."""
         done: set[str] = set()
         while True:
             reached, with_owner = self._reach(chosen, is_group=is_group)
@@ -699,42 +630,7 @@ class Oracle:
             has_spared = any(one.is_active and one.id not in done for one in (*chosen, *self._below(chosen)))
             while has_spared and self._judge(self.items):
                 pass
-        for item in chosen:
-            if item.id in done and item.node.deduplication_key and self._keeps_children:
-                self._stopping |= {(item.node.deduplication_key, one) for one in self._stopping_below(item)}
-                for child in self._dependents(item.id):
-                    if child.is_owned and child.parent and item.id in child.behind:
-                        child.defer(self._stopping_below(item))
         return done
-
-    def _stopping_below(self, item: Item) -> list[str]:
-        return [one.id for one in self._below([item]) if one.holds_slot and one.asked_to_stop]
-
-    def _held_back(self) -> dict[str, set[str]]:
-        """S2.15: for each task that follows a cancelled holder of a key, the handlers that it has to wait for."""
-        self._stopping = {(key, one) for key, one in self._stopping if one in self.running}
-        found: dict[str, set[str]] = {}
-        for key, old in self._stopping:
-            for holder in self.items.values() if self.items[old].asked_to_stop else ():
-                if holder.node.deduplication_key == key and holder.status in ("pending", "waiting"):
-                    for item in () if holder.children else (holder, *self._below([holder])):
-                        found.setdefault(item.id, set()).add(old)
-        return found
-
-    def learn_dependencies(self, stored: Mapping[str, Sequence[str]]) -> None:
-        """S2.15: the queue may note at any time that a successor has to wait, and must do so before it would start."""
-        for task_id, old in self._held_back().items():
-            item = self.items[task_id]
-            if added := [one for one in stored.get(task_id, ()) if one in old and one not in item.depends_on]:
-                item.wait_behind(added)
-                item.status = "waiting" if item.is_active else item.status
-
-    def learn_outlasted(self, stored: Mapping[str, Sequence[str]]) -> None:
-        """S23.4: a task may also have outlasted a part of its tree that has ended in the same transaction."""
-        for item in self.items.values():
-            if item.node.deduplication_key:
-                ended = {one.id for one in self._below([item]) if not one.is_active}
-                item.wait_behind(one for one in stored.get(item.id, ()) if one in ended)
 
     def hold(self, task_id: str | None, group: str | None, *, interrupt: bool = False) -> int:
         """S14.7, S14.15, S23.12."""
@@ -796,14 +692,8 @@ class Oracle:
                 one.due = None if one.has_turn_time and one.waits_for_turn else one.due
 
     def _retry(
-        self,
-        task_id: str,
-        *,
-        dependents: bool = False,
-        causes: bool = False,
-        fresh: bool = False,
-        without: Collection[str] = (),
-    ) -> str:
+        self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
+    ) -> None:
         """S6.3, S6.7, S6.8, S20.4, S23.6."""
         item = self._known(task_id)
         if fresh:
@@ -811,17 +701,15 @@ class Oracle:
         if item.status == "retryScheduled":
             item.due = min(item.due, self.now)
             item.brought_forward += 1
-            return task_id
+            return
         if item.status not in REOPENABLE:
             raise RefusedError("TaskStateError")
-        at_first = self.saved()
         is_strict, causes = causes, causes or bool(item.children)
         if fresh and item.children:
             self._start_afresh(item)
         blockers = self._obstacles(item)
         has_failed_inputs = bool(blockers) and blockers <= item.taken & self.items.keys()
         needed = self._with_causes(item) if causes or has_failed_inputs else {task_id}
-        needed -= set(without)
         left = set(needed)
         while (
             fallen := {
@@ -833,93 +721,19 @@ class Oracle:
             - left
         ):
             left |= fallen
-        left -= set(without)
         is_tree = causes or has_failed_inputs
         before, announced = self.saved(), len(self.events)
         try:
-            self._reopen_all(task_id, left, needed, needed if is_tree else ())
-            held = {one.node.deduplication_key for one in self.items.values() if one.is_active} - {None}
-            ended = [self.items[one] for one in left - needed if self.items[one].status in REOPENABLE]
-            if is_tree and not is_strict and any(one.node.deduplication_key in held for one in ended):
-                raise RefusedError("TaskStateError")
+            self._reopen_all(task_id, left, needed)
         except RefusedError:
             if is_strict or not is_tree:
                 raise
             self.go_back(before, announced)
             own = needed | (left & {one.id for one in self._below([self.items[task_id]])})
-            self._reopen_all(task_id, own, needed, own)
-        if is_tree or dependents:
-            self._keep_trees_apart(at_first)
-        return task_id
+            self._reopen_all(task_id, own, needed)
 
-    def _keep_trees_apart(self, before: Mapping[str, Item]) -> None:
-        """S23.6: the children that a retry has reopened wait for the earlier work of their parent's key."""
-        touched = [item for item in self.items.values() if item.is_active and item != before.get(item.id)]
-        for item in touched:
-            touched += [self.items[item.parent]] if item.is_owned and item.parent in self.items else []
-        parents = self._in_order({one.id for one in touched if one.children and one.node.deduplication_key})
-        for key in dict.fromkeys(one.node.deduplication_key for one in parents):
-            line = [
-                item
-                for item in self._in_order(self.items)
-                if item.node.deduplication_key == key and (item.is_active or item in parents)
-            ]
-            holder, orphans = [], []
-            for place, item in enumerate(line):
-                is_free = item in parents and item not in self._needed_by(line[:place])
-                parts = self._own_parts(item) if is_free else []
-                for part in parts:
-                    part.defer([one.id for one in holder + orphans])
-                holder, orphans = ([*holder, item], []) if item.is_active else (holder, parts or orphans)
-
-    def _needed_by(self, items: Sequence[Item]) -> list[Item]:
-        return self._below(items, lambda one: one.status != "completed", lambda one: one.depends_on)
-
-    def _own_parts(self, parent: Item) -> list[Item]:
-        """Return the active tasks of a tree that nothing outside it depends on."""
-        tree = {one.id for one in self._below([parent])}
-        others = [self.items[one] for one in self.items.keys() - tree - {parent.id}]
-        shared = self._below(
-            [one for one in others if one.status != "completed"],
-            lambda one: one.id in tree and one.status != "completed",
-            lambda one: one.depends_on,
-        )
-        return [one for one in self._in_order(tree) if one.is_active and one not in shared]
-
-    def outdated_calls(self, chosen: Collection[str] = (), *, dependents: bool = True) -> set[str]:
-        """S6.16: the ended tasks that a retry of the `chosen` ones leaves alone. All calls differ in their secrets."""
-        calls = [item for item in self._in_order(self.items) if item.is_replacing]
-        replaced = [
-            item
-            for place, item in enumerate(calls, 1)
-            if not item.is_active
-            and any(
-                later.node.deduplication_key == item.node.deduplication_key
-                and (later.status != "cancelled" or later.id in chosen)
-                for later in calls[place:]
-            )
-        ]
-        reach = [self.items[one] for one in chosen]
-        cascading = self._in_order(set().union(*(self._with_causes(item) for item in reach if item.taken)))
-        cascading += reach if dependents else []
-        for item in cascading:
-            fallen = (one for one in self._dependents(item.id) if one.reason == "DependencyFailedError")
-            cascading += [one for one in fallen if one not in cascading]
-        reach = self._in_order({item.id for item in (*reach, *cascading)})
-
-        def parents_above(items: Sequence[Item]) -> list[Item]:
-            return self._below(items, lambda _: True, lambda item: [item.parent] if item.is_owned else [])
-
-        above = parents_above(reach)
-        # An input that was stored for a spawned task has no parent, so only another task can lead to its tree.
-        found = [item for item in replaced if item in reach or item in above]
-        children = [
-            item for item in self._below(replaced) if any(one in replaced for one in parents_above([item]))
-        ]
-        return {item.id for item in (*replaced, *children, *self._below(found)) if item.status in REOPENABLE}
-
-    def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], one_tree: Collection[str]) -> None:
-        """Reopen each after what it depends on, and refuse if a key is held or a needed task is deleted."""
+    def _reopen_all(self, task_id: str, ids: set[str], needed: set[str]) -> None:
+        """Reopen each after what it depends on, and refuse if a needed task is deleted."""
         left = {item.id: item for item in (*self._in_order(needed), *self._in_order(ids - needed))}
 
         def come_back(item: Item) -> None:
@@ -928,7 +742,7 @@ class Oracle:
                     come_back(left.pop(other))
             obstacles = self._obstacles(item)
             if item.status in REOPENABLE and not obstacles:
-                self._reopen(item, one_tree)
+                self._reopen(item)
             elif item.status in REOPENABLE and (
                 item.id == task_id or (item.id in needed and obstacles - item.turn - self.items.keys())
             ):
@@ -966,7 +780,7 @@ class Oracle:
             lost = set() if item.children else self._blockers(item) & item.turn
             item.dependencies = tuple(one for one in item.dependencies if one not in lost)
             item.turn -= lost
-        self._reopen_if_possible(found, set(before))
+        self._reopen_if_possible(found)
         for item in found:
             if item.status in REOPENABLE:
                 item.dependencies, item.turn = before[item.id]
@@ -979,14 +793,14 @@ class Oracle:
         reached = self._cancel_trees([parent])
         while self._judge(self.items):
             pass
-        stopping = self._stopping_below(parent)
+        stopping = [one.id for one in self._below([parent]) if one.holds_slot and one.asked_to_stop]
         for item in self._below([parent]):
             if item.held_with_owner and (item.id in reached or not item.is_active):
                 parent.held_spawns, item.held_spawns = parent.held_spawns | item.held_spawns, frozenset()
-        parent.children = parent.later = ()
-        parent.behind &= set(parent.dependencies)
-        parent.tolerated &= set(parent.dependencies)
-        parent.wait_behind(sorted(stopping))
+        added = tuple(sorted(set(stopping) - set(parent.dependencies)))
+        parent.children, parent.dependencies = (), parent.dependencies + added
+        parent.dropped |= set(added)
+        parent.tolerated |= set(added)
         for item in map(self.items.get, reached):
             if item.parent == parent.id:
                 item.parent, item.is_input_of_root = None, True
@@ -999,32 +813,21 @@ class Oracle:
         """S16.10: return how many were replayed and how many refused."""
         replayed, refused = 0, []
         letters = [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]
-        outdated = self.outdated_calls(letters, dependents=dependents)
         for task_id in letters:
-            if task_id in outdated:
-                refused.append(task_id)
-            elif _dead_reason(self.items[task_id]) == reason:
+            if _dead_reason(self.items[task_id]) == reason:
                 before, announced = self.saved(), len(self.events)
                 try:
-                    self._retry_now(task_id, dependents=dependents, without=outdated)
+                    self._retry_now(task_id, dependents=dependents)
                     replayed += 1
                 except RefusedError:
                     self.go_back(before, announced)
                     refused.append(task_id)
         return replayed, sum(_dead_reason(self.items[task_id]) == reason for task_id in refused)
 
-    def is_ending(self, group: str) -> bool:
-        """Whether a member has been asked to end and still runs."""
-        return any(
-            item.asked_to_stop and item.holds_slot for item in self.items.values() if item.node.group == group
-        )
-
     def retry_group(self, group: str) -> int:
         """S6.6, S23.6: the members, the causes of the parents among them, and what fell with any of these."""
         ended = [item for item in self._in_order(self.items) if item.status in REOPENABLE]
         members = [item for item in ended if item.node.group == group]
-        before, outdated = self.saved(), self.outdated_calls([item.id for item in members])
-        members = [item for item in members if item.id not in outdated]
         causes = set().union(*(self._with_causes(item) for item in members if item.children))
         left = {item.id: item for item in (*members, *self._in_order(causes))}
         level = set(left)
@@ -1038,12 +841,11 @@ class Oracle:
                 and not level.isdisjoint(item.depends_on)
             }
             left |= {item.id: item for item in ended if item.id in level}
-        self._reopen_if_possible(item for item in left.values() if item.id not in outdated)
-        self._keep_trees_apart(before)
+        self._reopen_if_possible(left.values())
         return sum(item.status not in REOPENABLE for item in members)
 
-    def _reopen_if_possible(self, items: Iterable[Item], one_tree: Collection[str] = ()) -> None:
-        """Reopen each after what it depends on, unless it is blocked or its key is held."""
+    def _reopen_if_possible(self, items: Iterable[Item]) -> None:
+        """Reopen each after what it depends on, unless it is blocked."""
         left = {item.id: item for item in items}
 
         def come_back(item: Item) -> None:
@@ -1052,7 +854,7 @@ class Oracle:
                     come_back(left.pop(other))
             if item.status in REOPENABLE and not self._obstacles(item):
                 with suppress(RefusedError):
-                    self._reopen(item, one_tree)
+                    self._reopen(item)
 
         while left:
             come_back(left.pop(next(iter(left))))
@@ -1169,7 +971,7 @@ class Oracle:
         stands_for = self._store(plan, created, by=item)
         if plan.returned:
             item.children, item.status, item.expires = _with_ids(plan.returned, stands_for), "waiting", None
-        # S2.4: before the next outcome of the same write, which may ask for their keys.
+        # S2.4: before the next outcome of the same write, which may take their outputs.
         while self._judge({item.id, *self.items.keys() - known}):
             pass
 
@@ -1194,15 +996,10 @@ class Oracle:
     def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
         """S5.8."""
         item = self.items[task_id]
-        own = [one for one in item.depends_on if one not in item.turn | item.behind]
-        if item.node.policy != "run" and None in map(self._state, own):
+        if item.node.policy != "run" and None in map(self._state, item.own_dependencies):
             return "TaskNotFoundError"
-        key = item.node.deduplication_key
-        completed = [self.items[one] for one in item.depends_on if self._state(one) == "completed"]
         return {
-            one.id: one.result
-            for one in completed
-            if one.id in own or (key and one.node.deduplication_key == key)
+            one: self.items[one].result for one in item.own_dependencies if self._state(one) == "completed"
         }
 
     def outdated(self, retention: timedelta) -> set[str]:
@@ -1358,15 +1155,10 @@ class Oracle:
         left = {item.id: item for item in self.items.values() if item.status == "waiting" and item.id in ids}
         while left:
             item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
-            if any(self._state(one) in ACTIVE for one in item.outlasts):
-                continue
-            item.outlasts = frozenset()
             verdict = self._verdict(item)
             if verdict != "waits" and item in self._overdue():
                 # S8.2: a storage that is not prompt notices it now.
                 return self._expire([item])
-            if verdict != "waits" and self._outlast(item):
-                continue
             if verdict == "released":
                 self._release(item)
             elif verdict == "blocked":
@@ -1381,21 +1173,6 @@ class Oracle:
             if verdict != "waits":
                 return True
         return False
-
-    def _outlast(self, item: Item) -> bool:
-        """S23.4."""
-        others = [one for one in item.depends_on if not self._is_successor(item, one)]
-        has_failure = any(self._state(one) in (None, *REOPENABLE) for one in others)
-        if item.node.deduplication_key and self._keeps_children and has_failure:
-            item.outlasts = frozenset(one.id for one in self._below([item]) if one.is_active)
-            item.wait_behind(sorted(item.outlasts))
-        return bool(item.outlasts)
-
-    def _is_successor(self, item: Item, other: str) -> bool:
-        """S2.10: whether a task only comes after a dependency that has its key."""
-        key = item.node.deduplication_key
-        has_key = key is not None and other in self.items and self.items[other].node.deduplication_key == key
-        return has_key and other in item.tolerated | item.follows
 
     def _roots_of(self, item: Item) -> frozenset[str]:
         return frozenset().union(
@@ -1428,13 +1205,7 @@ class Oracle:
         ended |= {
             one for one in item.outputs if self._state(one) == "cancelled" and self.items[one].can_resume
         }
-        if item.is_active or item.has_started or item.reason != "DependencyFailedError":
-            ended = {one for one in ended if not self._is_successor(item, one)}
         return ended | (must_exist - self.items.keys())
-
-    def _needs(self, item: Item) -> set[str]:
-        """S23.7."""
-        return set() if item.outlasts else item.needed | item.outputs
 
     def _claim(self, without: Collection[str], *, after_fault: bool) -> bool:
         """S3.1, S3.2, S8.2: the best ready task starts, unless its time is over."""
@@ -1446,7 +1217,6 @@ class Oracle:
             and not item.held
             and item.id not in without
             and item.id not in self.left_to_successor
-            and item.id not in self._held_back()
             and self._is_within_limits(item.node)
             and self._end_of_pause(item.node) <= self.now
         ]
@@ -1496,16 +1266,14 @@ class Oracle:
         return own if is_tied else None
 
     def _lets_another_go_first(self, item: Item) -> bool:
-        """S2.22, S4.10, S7.18, S18.3."""
-        running, key = [self.items[one] for one in self.running], item.node.deduplication_key
-        if key and any(one.node.deduplication_key == key for one in running):
-            return True
+        """S4.10, S7.18, S18.3."""
+        running = [self.items[one] for one in self.running]
         if _is_last_run(item, item.attempts + 1) and any(_is_last_run(one, one.attempts) for one in running):
             return True
         if item.every and item.node.type in ("single", "limited"):
             runs = [one for one in self.items.values() if one.is_run and one.node.name == item.node.name]
             return any(one.status == "retryScheduled" and not one.held for one in runs)
-        ids = set(item.depends_on) - item.turn - item.behind - item.needed
+        ids = set(item.own_dependencies) - item.needed
         own = [self.items[one] for one in ids if one in self.items]
 
         def counts(one: Item) -> bool:
@@ -1637,7 +1405,7 @@ class Oracle:
 
     def _end(self, item: Item, status: str, reason: str | None = None) -> None:
         self._plan_next_run(item, reason)
-        item.status, item.ended_at, item.outlasts = status, self.now, frozenset()
+        item.status, item.ended_at = status, self.now
         if status == "completed":
             # Its last failure stays as it is.
             item.steps = {}
@@ -1646,96 +1414,18 @@ class Oracle:
             item.is_confirmed = False
         self.events.append((f"Task{status.capitalize()}", item.id))
 
-    def _reopen(self, item: Item, one_tree: Collection[str] = ()) -> None:
-        predecessor, ahead = None, []
-        if (key := item.node.deduplication_key) and (holder := self._holder(key)):
-            may_follow = item.node.policy != "run" and (
-                item.has_started or item.reason != "DependencyFailedError"
-            )
-            if item.id in one_tree and holder in one_tree and self._keeps_children:
-                predecessor = self.items[holder]
-            elif holder not in item.behind and not (holder in item.depends_on and may_follow):
-                # S23.6: a parent becomes the successor of an earlier task.
-                first = self.items[holder]
-                is_earlier = first.place < item.place and all(
-                    one is not item for one in self._needed_by([first])
-                )
-                if not (item.children and is_earlier):
-                    raise RefusedError("TaskStateError")
-                ahead = [holder]
+    def _reopen(self, item: Item) -> None:
         self._resume(self._resumable(item))
         if self._blockers(item):
             raise RefusedError("TaskStateError")
-        item.wait_behind(ahead)
         item.status = "waiting"
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
         item.expires = None
         if item.has_started or (item.due and item.due <= self.now):
             item.due = None
-        if predecessor and not (item.children and self._verdict(item) == "released"):
-            first = self._below([predecessor], lambda one: one.is_active, lambda one: one.depends_on)
-            for one in self._below([item]):
-                is_unstarted = one.status in ("pending", "waiting") and not one.children
-                if (
-                    is_unstarted
-                    and predecessor.id not in one.depends_on
-                    and all(one is not other for other in first)
-                ):
-                    one.wait_behind([predecessor.id])
-                    one.status = "waiting"
-            item.wait_behind([predecessor.id])
         if self._verdict(item) == "released":
             self._release(item)
-
-    def _holder(self, key: str, *, may_settle: bool = True) -> str | None:
-        """S2.3, S8.3: a holder that is past its time holds nothing; the consumer settles it to free the key."""
-        # A task that was stored in this very step has no sequence yet, and comes last.
-        active = sorted(
-            self.holders(key), key=lambda item: (item.place[0], item.place[1] is None, *item.place[1:])
-        )
-        if self.sees_first_line and active and active[0] not in self._overdue():
-            line = active[:1]
-            for item in line:
-                line += [
-                    one
-                    for one in active
-                    if item.id in one.depends_on and one.status == "waiting" and one not in line
-                ]
-            active = [one for one in active if one in line]
-        while active:
-            followers = [one for one in active if any(other.id in one.depends_on for other in active)]
-            last = (followers or active)[-1]
-            if last not in self._overdue():
-                return last.id
-            active.remove(last)
-            if may_settle:
-                self._expire([last])
-                self._cancel_inputs_of_expired()
-        return None
-
-    def holders(self, key: str | None) -> list[Item]:
-        """Return the active tasks of a key."""
-        return [
-            item
-            for item in self.items.values()
-            if key and item.node.deduplication_key == key and item.is_active
-        ]
-
-    @property
-    def has_split_line(self) -> bool:
-        """S2.22: whether some key has two active tasks that wait for no other task of that key."""
-        firsts = [
-            item.node.deduplication_key
-            for item in self.items.values()
-            if item.is_active
-            and item.node.deduplication_key
-            and not (
-                item.status == "waiting"
-                and any(one.id in item.depends_on for one in self.holders(item.node.deduplication_key))
-            )
-        ]
-        return len(firsts) > len(set(firsts))
 
     def _known(self, task_id: str) -> Item:
         if task_id not in self.items:

@@ -1,11 +1,16 @@
 """A whole queue on one kind of storage, with its own clock and handlers that end when they are told to."""
 
 import asyncio
-import copy
 import re
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    contextmanager,
+    nullcontext,
+)
 from contextvars import ContextVar
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple
@@ -29,11 +34,9 @@ from durable_queue import (
 from durable_queue._engine.loop.code_guard import CodeGuard
 from durable_queue.queue import engine_of
 from durable_queue.serialization import make_converter
-from durable_queue.storage import WriteConflictError
 from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect_events, crash
 from tests.engine.common import settle
 from tests.generated.model.changing import ChangingOracle
-from tests.generated.model.latest import Witness
 from tests.generated.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, RefusedError
 from tests.generated.model.plans import CAPTURED, FUNCTIONS, PAUSES, SECRET, Plan
 from tests.generated.model.secrecy import Secrecy
@@ -108,25 +111,6 @@ class Fault:
     after_commit: bool
 
 
-class ConflictAwareStorage(FlakyStorage):
-    """A flaky storage on which a conflict does not use up a fault that is to follow a commit.
-
-    A conflict commits nothing, and the queue writes again. The oracle does not know which writes conflict.
-    """
-
-    capabilities = FlakyStorage.capabilities
-
-    async def forward(self, name, method, /, *args, **options):
-        try:
-            return await super().forward(name, method, *args, **options)
-        except WriteConflictError:
-            # Each plan of the walk covers all writes, so each has counted this one.
-            for plan in self._plans:
-                if plan.after_commit:
-                    plan._seen -= 1
-            raise
-
-
 ELSEWHERE = "elsewhere"
 KEYLESS = "keyless"
 Way = Fault | str | None
@@ -167,6 +151,8 @@ class Side:
 
     Attributes:
         records: what was stored after the last step.
+        tasks_by_id: the same, in the order in which the steps have stored them.
+        knows_foreign: whether the next consumer has the type "foreign". Otherwise such tasks are parked (S16.5).
         references: for each task, those that its handlers have got from `hand_off`.
     """
 
@@ -191,14 +177,13 @@ class Side:
             keeps_children=is_complete,
             captured=CAPTURED if captures else {},
         )
-        self._has_conflicts = is_complete
+        self.is_complete, self.knows_foreign = is_complete, True
         self.tasks = Tasks(self._work, with_metadata=is_complete)
         self.secrecy = Secrecy(encrypted)
-        self.witness = Witness()
         self.records: list[StoredTask] = []
+        self.tasks_by_id: dict[str, StoredTask] = {}
         self.standby: Program | None = None
         self._slots = slots
-        self._keeps_metadata = is_complete
         self._middleware = [_middleware] if has_middleware else []
         self._capture = CAPTURED.copy if captures and is_complete else None
         self._retention = retention
@@ -209,13 +194,22 @@ class Side:
         self._at_work: dict[str, asyncio.Queue[Order]] = {}
         self._given: dict[str, View] = {}
 
+    @property
+    def running(self) -> list[str]:
+        """The ids of the tasks whose handlers are at work, in the order of `tasks_by_id`."""
+        return [task_id for task_id in self.tasks_by_id if task_id in self._at_work]
+
+    def next_moment(self) -> datetime | None:
+        """Return when something may happen next by itself."""
+        return self.oracle.next_moment()
+
     async def open(self) -> None:
         """Open the storage, and make the queue that is to consume it."""
         self._adopt(await self._open_program(standby=False))
 
     async def _open_program(self, *, standby: bool) -> Program:
         opened = AsyncExitStack()
-        storage = ConflictAwareStorage(await opened.enter_async_context(self._open_storage()))
+        storage = FlakyStorage(await opened.enter_async_context(self._open_storage()))
         queue = DurableQueue(
             storage,
             clock=self.clock,
@@ -236,7 +230,7 @@ class Side:
         queue.add_gate("gate", self.gate)
         queue.register(Other, self._work_on, max_concurrent=1, requires=["gate"], defer_on={OSError: "gate"})
         queue.register(Anything, self._work_on, rate_limit=RateLimit(RATE, per=RATE_SPAN))
-        if self.oracle.knows_foreign:
+        if self.knows_foreign:
             queue.register(Foreign, self._work_on)
         elif storage.consumer_mailbox is None:
             # No second queue can ask it to replace such a task, so it has to make that call itself.
@@ -277,25 +271,28 @@ class Side:
         self._adopt(self.standby)
         self.standby, self._announced_elsewhere = None, announced
         self.oracle.change_queue()
-        self.oracle.replan()
-        self.oracle.note_start()
         self.oracle.is_paused = self._is_standby_paused
-        self.fail_next(fault)
+        self._note_start(fault)
         while self.queue.run_state is RunState.STANDBY:
             self.clock.poll()
             await settle()
 
     async def start(self, fault: Fault | None) -> None:
         """Start; a fault of the storage in the recovery goes to the caller, who tries again (S7.1)."""
-        self.fail_next(fault)
-        self.oracle.replan()
-        self.oracle.note_start()
+        self._note_start(fault)
         try:
             await self.queue.start()
         except StorageError:
             assert fault is not None
             self.storage.clear()
             await self.queue.start()
+
+    def _note_start(self, fault: Fault | None) -> None:
+        before = self.oracle.saved()
+        self.oracle.replan()
+        self.oracle.note_start()
+        # No clause says whether other tasks go first if the write fails that plans a task again (S12.5).
+        self.fail_next(fault if self.oracle.items == before else None)
 
     async def become_outdated(self) -> None:
         """S13.21: have the queue take back the next claim, and make no other until it has stopped."""
@@ -349,31 +346,22 @@ class Side:
         ask: Callable[[DurableQueue], Awaitable[Any]],
         expect: Callable[[ChangingOracle], Any],
         *,
-        ids: Sequence[str] = (),
-        is_enqueue: bool = False,
+        act: object = None,
         way: Way = None,
-        hear: Callable[[Any], None] = lambda _: None,
+        **how: Any,
     ) -> None:
         """Make a public call and hold its answer against the oracle's.
 
         Args:
             ask: makes the call.
             expect: has the oracle do the same.
-            ids: what the id generator gives meanwhile.
-            is_enqueue: whether a second queue can make it without a mailbox.
+            act: tells the laws of a `KeyedSide` what the call asks for.
             way: a fault of its write goes to the caller (S10.3).
-            hear: takes the answer, or the name of the error.
+            how: the further arguments of `_ask`.
         """
         fault = way if isinstance(way, Fault) else None
-        self._ids.extend(ids)
-        self.fail_next(fault and attrs.evolve(fault, times=1))
         before, pauses = self.oracle.saved(), dict(self.oracle.pauses)
         announced = len(self.oracle.events)
-        # If the tasks of a key stand in several lines, a call learns of the later lines only when it tries to write.
-        # It learns of them from a conflict, so it never does on a storage that checks no preconditions.
-        is_split = self.oracle.has_split_line
-        tries_write = is_split and self._has_conflicts and self._changes_first_line(expect)
-        self.oracle.sees_first_line = is_split and not tries_write
         if way == KEYLESS:
             # S14.19: that queue makes the change itself, and knows nothing of the stopped queue's pauses.
             self.oracle.pauses = {}
@@ -382,11 +370,8 @@ class Side:
             expected = expect(self.oracle)
         except RefusedError as refused:
             expected = refused.args[0]
-        self.oracle.sees_first_line = False
         if way == KEYLESS:
             self.oracle.pauses = pauses
-        if tries_write and fault is not None and not fault.after_commit:
-            expected = "StorageError"
         if isinstance(expected, str) and expected.endswith("Error"):
             self.oracle.go_back(before, announced)
         elif fault is not None and self.oracle.items != before:
@@ -397,30 +382,35 @@ class Side:
                 self.oracle.pauses |= {
                     key: pauses[key] for key in pauses if not self.oracle.pauses[key].asked_by
                 }
-        answer: Any
-        try:
-            is_possible = is_enqueue or self.storage.consumer_mailbox is not None
-            if way == KEYLESS:
-                answer = await self._ask_keyless(ask)
-            else:
-                answer = await (
-                    self._ask_second(ask) if way == ELSEWHERE and is_possible else ask(self.queue)
-                )
-        except (DurableQueueError, NotImplementedError) as error:
-            answer = type(error).__name__
-        hear(answer)
-        agree(answer, expected)
-        self._ids.clear()
+        agree(await self._ask(ask, way=way, **how), expected)
 
-    def _changes_first_line(self, expect: Callable[[ChangingOracle], Any]) -> bool:
-        """S2.22: whether a call would write if each key had only the line that begins with its oldest task."""
-        trial = copy.deepcopy(self.oracle)
-        trial.sees_first_line = True
+    async def _ask(
+        self,
+        ask: Callable[[DurableQueue], Awaitable[Any]],
+        *,
+        way: Way,
+        ids: Sequence[str] = (),
+        is_enqueue: bool = False,
+    ) -> Any:
+        """Make a public call, and return its answer or the name of its error.
+
+        Args:
+            ask: makes the call.
+            way: through which queue, or into which fault.
+            ids: what the id generator gives meanwhile.
+            is_enqueue: whether a second queue can make it without a mailbox.
+        """
+        self._ids.extend(ids)
+        self.fail_next(attrs.evolve(way, times=1) if isinstance(way, Fault) else None)
         try:
-            expect(trial)
-        except RefusedError:
-            return False
-        return trial.items != self.oracle.items
+            if way == KEYLESS:
+                return await self._ask_keyless(ask)
+            is_possible = is_enqueue or self.storage.consumer_mailbox is not None
+            return await (self._ask_second(ask) if way == ELSEWHERE and is_possible else ask(self.queue))
+        except (DurableQueueError, NotImplementedError) as error:
+            return type(error).__name__
+        finally:
+            self._ids.clear()
 
     async def _ask_second(self, ask: Callable[[DurableQueue], Awaitable[Any]]) -> Any:
         if self._second is None:
@@ -473,12 +463,16 @@ class Side:
 
         if task_id in self._at_work and self.storage.atomic:
             answer = await self._in_handler(task_id, lambda context: context.step(name, function))
-            agree(answer, self.oracle.step(task_id, name, value))
+            self._note_step(task_id, name, value, answer)
+
+    def _note_step(self, task_id: str, name: str, value: str | None, answer: str) -> None:
+        agree(answer, self.oracle.step(task_id, name, value))
 
     async def begin_hand_offs(self) -> None:
         """Let every handler take a reference without returning."""
         for task_id in self.oracle.running:
             self.oracle.take_reference(task_id)
+        for task_id in self.running:
             await self._in_handler(task_id, self._hand_off)
 
     async def _hand_off(self, context: TaskContext) -> None:
@@ -504,7 +498,10 @@ class Side:
             if task_id in self._at_work:
                 self._ids.extend(plan.generated_ids if plan else ())
                 self._at_work.pop(task_id).put_nowait((how, plan))
-                self.oracle.finish(task_id, how, plan)
+                self._note_end(task_id, how, plan)
+
+    def _note_end(self, task_id: str, how: str, plan: Plan | None) -> None:
+        self.oracle.finish(task_id, how, plan)
 
     def move(self, now: datetime, *, passing: bool, fault: Fault | None) -> None:
         """Go to another time, by letting it pass or by setting the clock."""
@@ -524,7 +521,7 @@ class Side:
             self._must_go = {item.id for item in outdated if item.place[0] + self._retention <= now}
 
     async def rest(self, *, is_stopped: bool = False) -> None:
-        """Wait until the queue has nothing left to do, and hold all that it has done against the oracle."""
+        """Wait until the queue has nothing left to do, and judge all that it has done."""
         if self._is_set_back:
             # The queue notices it when it next wakes up.
             self._is_set_back = False
@@ -533,12 +530,28 @@ class Side:
         await self._until_idle()
         self.storage.clear()
         self._ids.clear()
+        before = {task.id: task for task in self.records}
         self.records = await self.queue.get_tasks()
-        self.witness.judge(self.records)
+        stored = {task.id: task for task in self.records}
+        self.tasks_by_id = {one: stored[one] for one in self.tasks_by_id | stored if one in stored}
+        # A key brings the id of a deleted task back.
+        for task_id in self.references.keys() - stored.keys():
+            del self.references[task_id]
+        await self._judge(before, self._announced_elsewhere + _told(self.events[self._seen :]))
+        await self.secrecy.check(self.storage.inner)
+        state = RunState.PAUSED if self.oracle.is_paused and not self._is_outdated else RunState.RUNNING
+        agree(self.queue.run_state, RunState.IDLE if is_stopped else state)
+        if self.standby is not None:
+            agree((self.standby.queue.run_state, _told(self.standby.events)), (RunState.STANDBY, []))
+        self._announced_elsewhere.clear()
+        self._seen = len(self.events)
+        self._is_orderly, self._has_failed = True, False
+
+    async def _judge(self, before: Mapping[str, StoredTask], events: Sequence[tuple[str, str]]) -> None:
+        """Hold the records, the events and the handlers against the oracle."""
         self.oracle.learn_sequences({task.id: task.sequence for task in self.records})
-        self.oracle.learn_dependencies({task.id: task.depends_on for task in self.records})
         self.oracle.learn_causes({task.id: _cause(task) for task in self.records})
-        starts = _starts(_told(self.events[self._seen :]))
+        starts = _starts(events)
         self.oracle.learn_starts(starts)
         expired = "TaskExpiredError"
         self.oracle.rest(
@@ -546,12 +559,7 @@ class Side:
             after_fault=self._has_failed,
             went_ahead=() if self._is_orderly else starts,
         )
-        self.oracle.learn_outlasted({task.id: task.depends_on for task in self.records})
-        self._has_failed = False
         self._check_retention()
-        # A key brings the id of a deleted task back.
-        for task_id in self.references.keys() - self.oracle.items.keys():
-            del self.references[task_id]
         expected = {
             item.id: _view_of_item(item, self.references[item.id], self._metadata_of(item))
             for item in self.oracle.items.values()
@@ -561,21 +569,12 @@ class Side:
             [task.id for task in self.records],
             sorted(expected, key=lambda task_id: expected[task_id]["place"]),
         )
-        announced = _told(self.events[self._seen :]) + self._announced_elsewhere
-        agree(sorted(announced), sorted(self.oracle.events))
+        agree(sorted(events), sorted(self.oracle.events))
         if self._is_orderly:
-            agree(_starts(announced), _starts(self.oracle.events))
+            agree(starts, _starts(self.oracle.events))
         agree(sorted(self._at_work), sorted(self.oracle.running))
         await self._check_handlers()
         await self._check_pauses()
-        await self.secrecy.check(self.storage.inner)
-        state = RunState.PAUSED if self.oracle.is_paused and not self._is_outdated else RunState.RUNNING
-        agree(self.queue.run_state, RunState.IDLE if is_stopped else state)
-        if self.standby is not None:
-            agree((self.standby.queue.run_state, _told(self.standby.events)), (RunState.STANDBY, []))
-        self._announced_elsewhere.clear()
-        self._seen = len(self.events)
-        self._is_orderly = True
         self.oracle.events.clear()
 
     async def _until_idle(self) -> None:
@@ -597,7 +596,7 @@ class Side:
         return set() if self._retention is None else self.oracle.outdated(self._retention)
 
     def _metadata_of(self, item: Item) -> Mapping[str, str]:
-        return (self._keeps_metadata and item.node.metadata) or {}
+        return (self.is_complete and item.node.metadata) or {}
 
     async def _check_handlers(self) -> None:
         """S5.8, S9.3, S20.4, S22.9, S25.1, S25.5: what handlers get, as arguments and from their contexts."""
@@ -649,7 +648,7 @@ class Side:
             "enclosed": _enclosed.get(),
         }
         try:
-            with self.witness.watching(context.task_id, context.deduplication_key, secret):
+            with self._watching(context, secret):
                 while callable(order := await orders.get()):
                     await order(context)
         finally:
@@ -667,6 +666,9 @@ class Side:
         if how == "postpone":
             context.postpone(delay=POSTPONEMENT)
         return f"{SECRET} of {context.task_id} in attempt {context.attempt}" if outputs is None else outputs
+
+    def _watching(self, context: TaskContext, secret: str) -> AbstractContextManager[None]:
+        return nullcontext()
 
     def fail_next(self, fault: Fault | None) -> None:
         if fault is not None:
@@ -699,11 +701,7 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
         "interruptions": item.interruptions,
         "due": item.due,
         "expires": item.expires,
-        "depends on": (
-            [one for one in item.depends_on if one not in item.turn | item.behind],
-            set(item.depends_on),
-        ),
-        "outlasts": item.outlasts,
+        "depends on": (item.own_dependencies, set(item.depends_on)),
         "held with its owner": item.held_with_owner,
         "children": {use.task for use in item.children},
         "parent": item.parent,
@@ -717,7 +715,6 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
         "result": item.result,
         "metadata": metadata,
         "secret in the payload": item.node.secret,
-        "name and idempotency key": item.node.version and (item.node.name, item.node.idempotency_key),
         "secret in the error": item.reason in ("ValueError", "HandOffError"),
         "reason": item.error_type,
         "roots": item.roots if item.reason == "DependencyFailedError" else None,
@@ -727,9 +724,6 @@ def _view_of_item(item: Item, references: Sequence[str], metadata: Mapping[str, 
 def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
     known = expected.get(task.id, {})
     cause = _cause(task)
-    if task.type == "foreign" and _reason(task) == "TaskParkedError":
-        # No clause says when a claim comes across it.
-        task = attrs.evolve(task, held=task.hold_reason == "requested", last_failure=None)
     return {
         "place": (task.created_at, task.sequence, task.id),
         "status": task.status.value,
@@ -741,7 +735,6 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
             [one for one in task.depends_on if one not in task.added_dependencies],
             set(task.depends_on),
         ),
-        "outlasts": task.outlasts,
         "held with its owner": task.held_with_owner,
         "children": task.children.ids if task.children else set(),
         "parent": task.parent_id,
@@ -755,8 +748,6 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "result": task.result,
         "metadata": task.metadata,
         "secret in the payload": "".join(re.findall(rf"{SECRET}\d*", task.payload_text)),
-        "name and idempotency key": known.get("name and idempotency key")
-        and (task.name, task.idempotency_key),
         "secret in the error": task.last_failure is not None and SECRET in task.last_failure.error,
         "reason": _reason(task),
         # One of several that ended together is named.

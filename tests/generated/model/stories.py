@@ -37,7 +37,7 @@ class Growth(NamedTuple):
     nodes: list[Node]
     asked: tuple[str, ...]
     returned: tuple[Use, ...] = ()
-    behind: int | tuple[int, ...] | None = None
+    behind: int | tuple[int | str, ...] | None = None
 
 
 class Event(NamedTuple):

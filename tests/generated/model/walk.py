@@ -41,9 +41,11 @@ from tests.generated.model import asking, cases
 from tests.generated.model.changes import BETWEEN, Call, Move, story_of_changes
 from tests.generated.model.changing import ChangingOracle
 from tests.generated.model.databases import Database, sqlite_file
-from tests.generated.model.oracle import REOPENABLE, Item
+from tests.generated.model.keys.side import KeyedSide
+from tests.generated.model.keys.step import Enqueued, Retried, has_failed, is_active, is_stopping
+from tests.generated.model.oracle import REOPENABLE
 from tests.generated.model.pauses import story_of_pauses
-from tests.generated.model.plans import FUNCTIONS, METADATA, PAUSES, SECRET, Node, Plan, Use
+from tests.generated.model.plans import FUNCTIONS, METADATA, PAUSES, SECRET, STORED_TYPES, Node, Plan, Use
 from tests.generated.model.secrecy import WHEN
 from tests.generated.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, agree
 from tests.generated.model.stories import HOUR, REMEDIES, Event, Growth, story
@@ -59,8 +61,8 @@ SCHEDULES = ("s1", "s2")
 LONGEST = 20
 """Seconds after which a step that would never end fails."""
 
-ROUNDS = 100
-"""How many steps may be needed until the last calls have run."""
+ROUNDS = 500
+"""How many steps may be needed until all tasks have ended."""
 
 chances = st.integers(0, 9)
 """Which task: one of the newest, counted back; the last chance is one that nobody knows."""
@@ -113,7 +115,7 @@ def options(draw: st.DrawFn) -> dict[str, Any]:
 
 
 class QueueWalk(RuleBasedStateMachine):
-    """Does the same to a queue on each kind of storage, and asks an oracle for each what must have come of it."""
+    """Does the same to a queue on each kind of storage, and judges each by an oracle or by the laws of keys."""
 
     has_gone_wrong = False
 
@@ -125,7 +127,7 @@ class QueueWalk(RuleBasedStateMachine):
         self._stores = ExitStack()
         self._numbers, self._values, self._versions = count(), count(), count(1)
         self.cases = cases.Cases()
-        self._is_checked = False
+        self._is_checked = self._has_keys = False
         self.sides: dict[str, Side] = {}
 
     @initialize(
@@ -133,21 +135,25 @@ class QueueWalk(RuleBasedStateMachine):
         retention=st.sampled_from((None, HOUR, 2 * HOUR)),
         encrypted=st.tuples(*[st.sampled_from(WHEN)] * 3),
         hooks=st.booleans(),
+        keys=st.sampled_from((False, False, True)),
     )
     @noted
     def open(
         self,
-        slots: int,
-        retention: timedelta | None,
-        encrypted: Sequence[str],
-        hooks: bool,
+        slots: int = 1,
+        retention: timedelta | None = None,
+        encrypted: Sequence[str] = ("never",) * 3,
+        hooks: bool = False,
+        keys: bool = False,
         only_memory: bool = False,
     ) -> None:
         """Begin with an empty storage of each kind, or only with the fastest.
 
         Memory and the database have middleware both or neither, since it shows in the tracebacks that are compared.
+        With `keys`, the laws judge the walk. Without, the tasks lose their deduplication keys, and oracles judge it.
         """
-        make = partial(Side, slots=slots, retention=retention, captures=hooks)
+        self._has_keys = keys
+        make = partial(KeyedSide if keys else Side, slots=slots, retention=retention, captures=hooks)
         complete = partial(make, is_complete=True, has_middleware=hooks)
         self.sides = {
             "memory": complete(_kept(MemoryQueueStorage()), encrypted=encrypted[0]),
@@ -240,12 +246,11 @@ class QueueWalk(RuleBasedStateMachine):
     def _play(
         self, what: str, which: int, growth: Growth | None, way: Way, change: Call | Move | None
     ) -> None:
-        running, fault = self.sides["memory"].oracle.running, None if way == ELSEWHERE else way
+        running, fault = self.sides["memory"].running, None if way == ELSEWHERE else way
         is_pause = what in PAUSES or what == "report a pause"
         if is_pause and self.sides["memory"].oracle.kept_retries >= 4:
             # The oracle does not know which pauses have helped (S14.18), so it must not meet five useless ones.
             return
-        self.cases.note_event(what)
         if what == "change while stopped":
             way = ELSEWHERE if isinstance(change, Call) else KEYLESS
             self._while_stopped(partial(self._change, change, which, way, is_stopped=True), fault)
@@ -256,9 +261,7 @@ class QueueWalk(RuleBasedStateMachine):
         elif what == "enqueue":
             self._enqueue(self._nodes_of(growth), way, asked=growth.asked)
         elif what == "defer":
-            if singles := [
-                one for one in running if self.sides["memory"].oracle.items[one].node.type == "single"
-            ]:
+            if singles := [one for one in running if self._tasks[one].type == STORED_TYPES["single"]]:
                 self._finish(singles, what, fault)
         elif what == "report a pause":
             self.report(which=0, back=1, succeeded=False, way=way, pause=list(PAUSES)[which % len(PAUSES)])
@@ -273,23 +276,23 @@ class QueueWalk(RuleBasedStateMachine):
             self._finish([running[which % len(running)]], what, fault, growth)
 
     def _remedy(self, remedy: str, which: int, way: Way, fault: Fault | None) -> None:
-        def pick(suits: Callable[[Item], object]) -> str:
+        def pick(suits: Callable[[StoredTask], object]) -> str:
             return self._pick(which, suits)
 
         group = ("g1", "g2")[which % 2]
         reason = (DeadReason.DEPENDENCY, DeadReason.ATTEMPTS, DeadReason.EXPIRED)[which % 3]
-        parent = pick(lambda item: item.children)
-        user = pick(lambda item: item.taken or item.held_spawns)
-        leaf = pick(lambda item: item.is_active and not item.children)
-        working = pick(lambda item: item.holds_slot)
+        parent = pick(lambda task: task.children)
+        user = pick(lambda task: task.output_ids or task.held_spawns)
+        leaf = pick(lambda task: is_active(task) and not task.children)
+        working = pick(lambda task: task.id in self.sides["memory"].running)
         run = attrs.asdict(
             Node(name="s1", type=("free", "single")[which % 2], expires_in=HOUR * (which % 3) or None)
         )
         cancel = partial(self.cancel, which=parent, force=False, way=way)
         retry = partial(self.retry, dependents=False, causes=False, fresh=False, way=way)
-        delete = partial(self.delete, which=pick(lambda item: not item.is_active))
-        retry_parent = partial(retry, which=pick(lambda item: item.children and item.status in REOPENABLE))
-        retry_leaf = partial(retry, which=pick(lambda item: not item.children and item.status in REOPENABLE))
+        delete = partial(self.delete, which=pick(lambda task: not is_active(task)))
+        retry_parent = partial(retry, which=pick(lambda task: task.children and has_failed(task)))
+        retry_leaf = partial(retry, which=pick(lambda task: not task.children and has_failed(task)))
         {
             "cancel": cancel,
             "force": partial(cancel, force=True),
@@ -303,7 +306,7 @@ class QueueWalk(RuleBasedStateMachine):
             "hold group": partial(self.hold, which=group, way=way),
             "release group": partial(self.release, which=group, way=way),
             "cancel user": partial(cancel, which=user),
-            "retry user": partial(retry, which=pick(lambda item: item.inputs and item.status in REOPENABLE)),
+            "retry user": partial(retry, which=pick(lambda task: task.takes_outputs and has_failed(task))),
             "delete": partial(delete, way=way),
             "purge": partial(self.purge, status="completed", way=way),
             "purge failed": partial(self.purge, status=REOPENABLE[which % 2], way=way),
@@ -350,45 +353,45 @@ class QueueWalk(RuleBasedStateMachine):
             return
         version = next(self._versions)
         node = attrs.evolve(change.node, name=f"call {version}", version=version)
-        plan = Plan.of([node], self._numbers, [node.name])
-        call = change._replace(node=node)
-        with self.cases.of_call(memory.oracle, call, counted, memory.records):
-            self._each(lambda side: asking.enqueue(side, call, plan, way, is_stopped=is_stopped))
+        plan = self._plan([node], [node.name])
+        call = change._replace(node=node) if self._has_keys else Call(plan.nodes[node.name], replace=None)
+        self._each(lambda side: asking.enqueue(side, call, plan, way, is_stopped=is_stopped))
 
     def _replace_a_parked_task(self, *, holds: bool, fault: Fault | None) -> None:
         """S16.5: a program that lacks the type consumes for a while, and another one goes on replacing."""
 
         async def restart(side: Side, *, knows_foreign: bool) -> None:
             await side.stop()
-            side.oracle.knows_foreign = knows_foreign
+            side.knows_foreign = knows_foreign
             # No clause says whether others go first if the write that ends the parking fails.
             await side.restart(None if knows_foreign else fault, adds_key=False)
 
-        oracle = self.sides["memory"].oracle
-        if oracle.holders("foreign"):
+        def is_foreign(task: StoredTask) -> bool:
+            return task.type == "foreign" and is_active(task)
+
+        if not self._has_keys or any(map(is_foreign, self._tasks.values())):
             return
         node = Node(name="call", type="foreign", deduplication_key="foreign", priority=9)
         replace = partial(self._change, Call(node), 0, ELSEWHERE)
         self._in_turn(
             lambda: self._each(partial(restart, knows_foreign=False)),
             replace,
-            *([lambda: self._hold(oracle.holders("foreign")[0].id, None, None)] if holds else []),
+            *([lambda: self._hold(self._pick(0, is_foreign), None, None)] if holds else []),
             replace,
             lambda: self._each(partial(restart, knows_foreign=True)),
         )
 
     def work_off(self) -> None:
-        """Take away all that keeps the last calls from running, and see them end."""
+        """Take away all that keeps tasks from running, and see each one end."""
         memory = self.sides["memory"]
         self._in_turn(*(partial(self.unschedule, name=name, way=None) for name in SCHEDULES))
-        if not memory.oracle.is_gate_open:
+        if not memory.gate.is_open:
             self._in_turn(self.open_or_close_the_gate)
         if memory.oracle.is_paused:
             self._in_turn(self.pause_or_resume)
         for _ in range(ROUNDS):
-            if not memory.witness.owed:
+            if not (active := list(filter(is_active, memory.records))):
                 return
-            active = [task for task in memory.records if not task.status.is_terminal]
             if held := [task.id for task in active if task.held]:
                 self._release(held[0], None, None)
             elif self._running():
@@ -396,9 +399,9 @@ class QueueWalk(RuleBasedStateMachine):
             elif handed_off := [task.id for task in active if task.status is TaskStatus.RUNNING]:
                 self.report(which=handed_off[0], back=1, succeeded=True, way=None)
             else:
-                self.let_time_pass(delta=2 * HOUR, fault=None)
+                self.let_time_pass(delta=HOUR, fault=None)
             self.everything_is_as_it_must_be()
-        raise AssertionError(f"{memory.witness.owed} have the last calls, and never run")
+        raise AssertionError(f"{[task.id for task in active]} never end")
 
     @rule(
         wanted=options(),
@@ -553,7 +556,7 @@ class QueueWalk(RuleBasedStateMachine):
     def release(self, which: int | str, way: Way) -> None:
         """S14.7."""
         task_id, group = (
-            (None, which) if isinstance(which, str) else (self._pick(which, lambda item: item.held), None)
+            (None, which) if isinstance(which, str) else (self._pick(which, lambda task: task.held), None)
         )
         self._release(task_id, group, way)
 
@@ -567,19 +570,26 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(which=chances, dependents=st.booleans(), causes=st.booleans(), fresh=st.booleans(), way=ways)
     def retry(self, which: int | str, dependents: bool, causes: bool, fresh: bool, way: Way) -> None:
         """S6.3, S6.8, S20.4."""
-        task_id = self._pick(which, lambda item: item.status in (*REOPENABLE, "retryScheduled"))
+        task_id = self._pick(which, lambda task: has_failed(task) or task.status == "retryScheduled")
         self._call(
             lambda queue: queue.retry(task_id, dependents=dependents, causes=causes, fresh=fresh),
             lambda oracle: oracle.retry(task_id, dependents=dependents, causes=causes, fresh=fresh),
+            act=Retried(
+                is_bulk=False, is_chosen=lambda task: task.id == task_id, with_dependents=dependents or causes
+            ),
             way=way,
         )
 
     @rule(group=st.sampled_from(("g1", "g2")), way=ways)
     def retry_group(self, group: str, way: Way) -> None:
         """S6.6; while a member is ending the call would wait for it."""
-        if not any(side.oracle.is_ending(group) for side in self.sides.values()):
+        members = [task for side in self.sides.values() for task in side.records if task.group == group]
+        if not any(map(is_stopping, members)):
             self._call(
-                lambda queue: queue.retry_group(group), lambda oracle: oracle.retry_group(group), way=way
+                lambda queue: queue.retry_group(group),
+                lambda oracle: oracle.retry_group(group),
+                act=Retried(is_bulk=True, is_chosen=lambda task: task.group == group),
+                way=way,
             )
 
     @rule(reason=st.sampled_from(DeadReason), dependents=st.booleans(), way=ways)
@@ -590,7 +600,16 @@ class QueueWalk(RuleBasedStateMachine):
             result = await queue.replay(reason=reason, dependents=dependents)
             return result.replayed, result.refused
 
-        self._call(ask, lambda oracle: oracle.replay(reason.value, dependents=dependents), way=way)
+        def is_chosen(task: StoredTask) -> bool:
+            has_raised = task.status is TaskStatus.FAILED and task.last_failure.error_type == "ValueError"
+            return has_raised and reason is DeadReason.ATTEMPTS
+
+        self._call(
+            ask,
+            lambda oracle: oracle.replay(reason.value, dependents=dependents),
+            act=Retried(is_bulk=True, is_chosen=is_chosen, with_dependents=dependents),
+            way=way,
+        )
 
     @rule(which=chances, way=ways)
     def delete(self, which: int | str, way: Way) -> None:
@@ -616,7 +635,7 @@ class QueueWalk(RuleBasedStateMachine):
         self, which: int | str, back: int, succeeded: bool, way: Way, pause: str | None = None
     ) -> None:
         """S9.2, S9.3: outside work answers, in time, twice, late or about something else."""
-        task_id = self._pick(which, lambda item: bool(item.references))
+        task_id = self._pick(which, lambda task: self.sides["memory"].references[task.id])
 
         async def report(side: Side) -> None:
             index = len(side.references[task_id]) - back
@@ -643,7 +662,7 @@ class QueueWalk(RuleBasedStateMachine):
             **{key: wanted[key] for key in ("type", "lane", "expires_in", "most", "wait")},
         )
         task_id = f"t{next(self._numbers)}"
-        if holds and (run := self.sides["memory"].oracle.planned_run(name)):
+        if holds and (run := next((one for one in self._tasks.values() if _is_planned(one, name)), None)):
             self._call(lambda queue: queue.hold(run.id), lambda oracle: oracle.hold(run.id, None))
             self.everything_is_as_it_must_be()
 
@@ -683,7 +702,7 @@ class QueueWalk(RuleBasedStateMachine):
         """S14.5."""
 
         async def turn(side: Side) -> None:
-            side.oracle.is_gate_open = not side.oracle.is_gate_open
+            side.oracle.is_gate_open = not side.gate.is_open
             (side.gate.open if side.oracle.is_gate_open else side.gate.close)()
 
         self._each(turn)
@@ -700,7 +719,7 @@ class QueueWalk(RuleBasedStateMachine):
         """S3.4, S8: from one moment at which something is due to the next."""
         end = self._now() + delta
         while self._now() < end:
-            moments = [moment for side in self.sides.values() if (moment := side.oracle.next_moment())]
+            moments = [moment for side in self.sides.values() if (moment := side.next_moment())]
             self._move(min([*moments, end]), passing=True, fault=fault)
             self.everything_is_as_it_must_be()
 
@@ -791,14 +810,14 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(which=chances, fault=faults)
     def cancel_without_a_key(self, which: int | str, fault: Fault | None) -> None:
         """S27.5."""
-        task_id = self._pick(which, lambda item: item.is_active)
+        task_id = self._pick(which, is_active)
         self._while_stopped(partial(self.cancel, which=task_id, force=False, way=KEYLESS), fault)
 
     @rule(wanted=options(), fault=faults)
     def cancel_a_run_without_a_key(self, wanted: dict[str, Any], fault: Fault | None) -> None:
         """S27.2: the next run gets the payload as it is stored."""
         self._in_turn(partial(self.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None))
-        self.cancel_without_a_key(which=self._pick(0, lambda item: item.every), fault=fault)
+        self.cancel_without_a_key(which=self._pick(0, lambda task: task.schedule), fault=fault)
 
     @rule(which=chances, dependents=st.booleans(), fresh=st.booleans(), fault=faults)
     def retry_without_a_key(self, which: int, dependents: bool, fresh: bool, fault: Fault | None) -> None:
@@ -821,7 +840,7 @@ class QueueWalk(RuleBasedStateMachine):
             return
         self._each(lambda side: side.rest())
         self._is_checked = True
-        if len(self.sides) > 1:
+        if len(self.sides) > 1 and not self._has_keys:
             memory, database, thirteen = self.sides.values()
             # A fault may have put off the purge of only one of them.
             if database.oracle.items == memory.oracle.items:
@@ -837,11 +856,12 @@ class QueueWalk(RuleBasedStateMachine):
             self.everything_is_as_it_must_be()
 
     def _enqueue(self, nodes: Sequence[Node], way: Way, asked: Sequence[str] = ()) -> None:
-        plan = Plan.of(nodes, self._numbers, asked or [node.name for node in nodes])
+        plan = self._plan(nodes, asked or [node.name for node in nodes])
         self._each(
             lambda side: side.call(
                 lambda queue: queue.enqueue_graph(side.tasks.graph_of(plan)),
                 lambda oracle: oracle.enqueue(plan, elsewhere=way == ELSEWHERE),
+                act=Enqueued(plan),
                 ids=plan.generated_ids,
                 is_enqueue=True,
                 way=way,
@@ -852,10 +872,15 @@ class QueueWalk(RuleBasedStateMachine):
         self, ids: Sequence[str], how: str, fault: Fault | None, growth: Growth | None = None
     ) -> None:
         nodes = growth and self._nodes_of(growth)
-        plans = {one: growth and Plan.of(nodes, self._numbers, growth.asked, growth.returned) for one in ids}
+        plans = {one: growth and self._plan(nodes, growth.asked, growth.returned) for one in ids}
         for side in self.sides.values():
             side.finish(plans, how, fault)
         self._is_checked = False
+
+    def _plan(self, nodes: Sequence[Node], asked: Sequence[str], returned: Sequence[Use] = ()) -> Plan:
+        if not self._has_keys:
+            nodes = [attrs.evolve(node, deduplication_key=None) for node in nodes]
+        return Plan.of(nodes, self._numbers, asked, returned)
 
     def _nodes_of(self, growth: Growth) -> list[Node]:
         first, *others = growth.nodes
@@ -894,13 +919,17 @@ class QueueWalk(RuleBasedStateMachine):
         return self.sides["memory"].clock.now()
 
     def _running(self) -> list[str]:
-        return sorted({task_id for side in self.sides.values() for task_id in side.oracle.running})
+        return sorted({task_id for side in self.sides.values() for task_id in side.running})
 
-    def _pick(self, which: int | str, suits: Callable[[Item], object] = lambda _: True) -> str:
+    @property
+    def _tasks(self) -> dict[str, StoredTask]:
+        return self.sides["memory"].tasks_by_id
+
+    def _pick(self, which: int | str, suits: Callable[[StoredTask], object] = lambda _: True) -> str:
         """Return an id, mostly of a task that suits the rule; an id stands for itself."""
         if isinstance(which, str):
             return which
-        known = list(reversed(self.sides["memory"].oracle.items.values()))
+        known = list(reversed(self._tasks.values()))
         if which < 7:
             known = list(filter(suits, known)) or known
         return known[which % len(known)].id if known and which < 9 else "nobody"
@@ -956,47 +985,74 @@ def go(
 
 
 @_small_batches()
+def tell(
+    events: Sequence[Event], database: Database = sqlite_file, *, to_the_end: bool = False, **options: Any
+) -> QueueWalk:
+    """Play a story on empty storages, judge each step, and return the walk.
+
+    Args:
+        events: the story.
+        database: what stands beside the two storages in memory.
+        to_the_end: whether to go on until all tasks have ended.
+        options: those of `QueueWalk.open`.
+    """
+    walk = QueueWalk(database)
+    try:
+        walk.open(**options)
+        walk.run_tree(events=events)
+        if to_the_end:
+            walk.work_off()
+    finally:
+        # The caller prints the story, which is shorter than the trail of the walk.
+        walk.has_gone_wrong = True
+        walk.teardown()
+    return walk
+
+
 def tell_stories(
-    numbers: Iterable[int], database: Database = sqlite_file, draw: Callable[..., list[Event]] = story
+    numbers: Iterable[int],
+    database: Database = sqlite_file,
+    draw: Callable[..., list[Event]] = story,
+    *,
+    keys: bool = False,
+    shrink: bool = True,
 ) -> Counter[str]:
-    """Play long stories, each on empty storages; raise with what is essential of the first that goes wrong.
+    """Play long stories; raise with the first that goes wrong, or with what is essential of it.
 
     Returns:
         How often they have reached each of the `cases`.
     """
     reached: Counter[str] = Counter()
 
-    def error_of(number: int, events: Sequence[Event]) -> Exception | None:
-        walk = QueueWalk(database)
+    def error_of(events: Sequence[Event], options: dict[str, Any]) -> Exception | None:
         try:
-            walk.open(
-                slots=1 + number % 3,
-                retention=HOUR if number % 2 else None,
-                encrypted=Random(number).choices(WHEN, k=3),
-                hooks=number % 4 > 1,
-                only_memory=number % 5 > 0,
-            )
-            walk.run_tree(events=events)
-            if draw is story_of_changes:
-                walk.work_off()
-            reached.update(walk.cases.reached)
+            reached.update(tell(events, database, **options).cases.reached)
         except Exception as error:  # noqa: BLE001 - raised below
             return error
-        else:
-            return None
-        finally:
-            walk.has_gone_wrong = True
-            walk.teardown()
+        return None
 
     for number in numbers:
         events = draw(number, length=40)
-        if error := error_of(number, events):
-            for index in reversed(range(len(events))):
-                if shorter := error_of(number, without := events[:index] + events[index + 1 :]):
+        options = {
+            "slots": 1 + number % 3,
+            "retention": HOUR if number % 2 else None,
+            "encrypted": Random(number).choices(WHEN, k=3),
+            "hooks": number % 4 > 1,
+            "only_memory": number % 5 > 0,
+            "keys": keys,
+            "to_the_end": keys,
+        }
+        if error := error_of(events, options):
+            for index in reversed(range(len(events))) if shrink else ():
+                if shorter := error_of(without := events[:index] + events[index + 1 :], options):
                     events, error = without, shorter
-            error.add_note("\n".join([f"in story {number}:", *map(str, events)]))
+            error.add_note(f"in {draw.__name__} {number}. Again: tell({events}, **{options})")
             raise error
     return reached
+
+
+def _is_planned(task: StoredTask, name: str) -> bool:
+    return task.schedule is not None and task.schedule.name == name
 
 
 def _is_still_plain(side: Side) -> bool:
@@ -1004,13 +1060,8 @@ def _is_still_plain(side: Side) -> bool:
 
 
 def _comparable(records: Sequence[StoredTask]) -> dict[str, Any]:
-    """Leave out the references, which may be random, and why a task is parked; each side checks its own."""
-    return {
-        task.id: task.to_json()
-        | {"handOffReference": None}
-        | ({"lastFailure": None} if task.type == "foreign" and task.held else {})
-        for task in records
-    }
+    """Leave out the references, which may be random; each side checks its own."""
+    return {task.id: task.to_json() | {"handOffReference": None} for task in records}
 
 
 def _kept(storage: QueueStorage) -> Callable[[], AbstractAsyncContextManager[QueueStorage]]:

@@ -20,5 +20,6 @@ def test_trees_live_as_the_clauses_say(postgres):
     tell_stories([5, 10, 15], partial(postgres_schema, postgres))
 
 
-def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say(postgres):
-    tell_stories([10], partial(postgres_schema, postgres), story_of_changes)
+@pytest.mark.parametrize("keys", [False, True])
+def test_the_latest_call_wins_and_tasks_move_as_the_clauses_say(postgres, keys):
+    tell_stories([10], partial(postgres_schema, postgres), story_of_changes, keys=keys)

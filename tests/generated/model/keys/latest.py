@@ -1,6 +1,6 @@
-"""The law of ``replace=True``, judged without an oracle: from what callers were told and what handlers saw.
+"""The laws that judge what handlers get, by what their callers were told.
 
-1. The arguments of the last acknowledged call are the last to run. Only a cancel or an expiry drops that task.
+1. The arguments of the last acknowledged replacing call are the last to run, unless their task is cancelled or expires.
 2. The functions of two tasks with one key never run at once, whichever queue has called them. This holds for any call.
 3. A task that has been claimed never gets other arguments.
 
@@ -78,11 +78,6 @@ class Witness:
                 self._judge_end(listed[task_id])
                 del self._owed[key]
 
-    @property
-    def owed(self) -> list[str]:
-        """The tasks of last calls that have not ended."""
-        return list(self._owed.values())
-
     def _notice_other_calls(self, listed: dict[str, StoredTask]) -> None:
         """A retry by hand counts as a new call, and so does a call without `replace` that was not dropped."""
         for task in listed.values():
@@ -92,9 +87,6 @@ class Witness:
                 self._owed.pop(task.deduplication_key, None)
                 if task.id in self._told:
                     self._owed[task.deduplication_key] = task.id
-                if task.children:
-                    # Its children do the work, and its handler is not called again (S23.6).
-                    self._last_run[task.deduplication_key] = task.id
 
     def _judge_start(self, start: _Start) -> None:
         task_id, secret = start
@@ -109,7 +101,9 @@ class Witness:
             task.id in self._seen or task.last_failure.error_type in DROPS
         ):
             return
-        assert self._last_run.get(key) == task.id, f"{task.id} has the last call, and has not run last"
+        # The children of a retried parent do its work, and its handler is not called again (S23.6).
+        has_run_last = task.children or self._last_run.get(key) == task.id
+        assert has_run_last, f"{task.id} has the last call, and has not run last"
         left = [
             one.id
             for one in self._listed.values()

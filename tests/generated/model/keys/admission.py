@@ -1,0 +1,181 @@
+"""The laws that say which call is stored, dropped or refused, and which task is reopened. Each judges one step."""
+
+from collections.abc import Callable
+from typing import Any
+
+from durable_queue import StoredTask, TaskStatus
+from tests.generated.model.keys.step import (
+    Enqueued,
+    Replaced,
+    Retried,
+    Step,
+    below,
+    has_failed,
+    has_fallen,
+    is_active,
+    last_of,
+    own_parts,
+)
+from tests.generated.model.plans import STORED_TYPES, Node
+
+
+def judge(step: Step) -> None:
+    """Raise AssertionError if a step breaks a law."""
+    for task in step.after.values():
+        if task.deduplication_key and is_active(task) and not is_active(step.before.get(task.id)):
+            _joins_behind_a_holder(step, task)
+    # Of several handlers that end together, no promise says which one finds the keys free.
+    if len(step.acts) == 1:
+        [(act, answer)] = step.acts
+        if isinstance(act, Enqueued) and _is_accepted(step, act, answer):
+            _is_dropped_only_for_a_holder_that_works(step, act, answer)
+        elif isinstance(act, Replaced) and answer not in ("StorageError", "NotImplementedError"):
+            _replaces_only_what_has_not_started(step, act, answer)
+        elif isinstance(act, Retried):
+            _reopens_nothing_outdated(step, act)
+            if answer != "StorageError":
+                _reopens_what_is_current(step, act)
+
+
+def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
+    """S2.10, S6.3, S23.6: a new or reopened task takes a key that others hold only as a successor."""
+    key, old = task.deduplication_key, step.before.get(task.id)
+    others = [one for one in step.holders(key, step.after) if one.id != task.id]
+    kept = {one.id for one in others if is_active(step.before.get(one.id))}
+    fellows = {one.id for one in others} - kept
+    if old is None:
+        may_follow = {one.id for one in step.after.values() if one.deduplication_key == key}
+    else:
+        earlier = list(step.after)[: list(step.after).index(task.id)]
+        may_follow = fellows | kept.intersection([*old.depends_on, *(earlier if task.children else ())])
+    rivals = kept | {
+        one for one in fellows if not fellows.union(kept, [task.id]) & set(step.after[one].depends_on)
+    }
+    is_behind = may_follow.intersection(task.depends_on)
+    assert is_behind or not rivals, f"{task.id} takes the key of {rivals}, and is no successor"
+
+
+def _is_accepted(step: Step, act: Enqueued, answer: Any) -> bool:
+    """Whether the queue has taken the new tasks, or dropped them only because of their keys."""
+    if act.by is None:
+        return not str(answer).endswith("Error")
+    goes_on = act.by in step.ids_of("TaskCompleted", "TaskHandedOff", "TaskPostponed")
+    return goes_on or step.after[act.by].children is not None
+
+
+def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: Any) -> None:
+    """S2.3, S2.10, S2.11."""
+    plan, seen, stored = act.plan, set(), set()
+    answers = {plan.asked[0]: answer} if isinstance(answer, str) else answer or {}
+    names = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
+    for name in names:
+        node, task_id = plan.nodes[name], plan.ids[name]
+        # Several calls with one `key` have the same id, and only the first is stored.
+        is_stored = step.is_new(task_id) and task_id not in stored
+        stored.add(task_id)
+        holders = step.holders(node.deduplication_key, step.before)
+        working = {one.id for one in holders if _will_do_the_work(step, one, node, act.by)}
+        if node.deduplication_key in seen:
+            assert not is_stored, f"{name} is stored, although an earlier task of its call has its key"
+        elif is_stored:
+            # A storage that notices expiry late may have ended a holder in this very step (S8.2).
+            last = [one.id for one in last_of(holders)]
+            is_needless = all(one in working and is_active(step.after.get(one)) for one in last)
+            assert not (last and is_needless), f"{name} is stored, although {last} will do the work"
+        elif node.deduplication_key:
+            assert working, f"{name} is dropped, although no task will do the work"
+            assert name not in answers or answers[name] in working, f"{answers[name]} will not do the work"
+        seen |= {node.deduplication_key} - {None}
+        names += dict.fromkeys(use.task for use in node.inputs if is_stored and use.task not in names)
+
+
+def _will_do_the_work(step: Step, holder: StoredTask, node: Node, spawner: str | None) -> bool:
+    """S2.10."""
+    tree = below(step.before, [holder]) | {holder.id: holder}
+    needed = below(
+        step.before,
+        [holder],
+        is_active,
+        lambda task: [one for one in task.output_ids if not task.tolerates(one)],
+    )
+    gives_up = any(one.cancel_requested or one.outlasts for one in (holder, *needed.values()))
+    has_begun = any(
+        one.status is TaskStatus.RUNNING or one.children or one.id in step.with_steps or not is_active(one)
+        for one in tree.values()
+    )
+    return not (gives_up or spawner in tree or (has_begun and not node.deduplicate_running))
+
+
+def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) -> None:
+    """S2.16, S2.17, S2.20."""
+    node, holders = act.node, step.holders(act.node.deduplication_key, step.before)
+    allowed = {_outcome_of_replacing(step, node, holder) for holder in holders}
+    if answer not in step.before:
+        allowed = {_outcome_of_replacing(step, node, holder) for holder in last_of(holders)} or {"new"}
+    outcome = "new" if step.is_new(answer) else answer
+    assert outcome in allowed, f"a replacing call has the outcome {outcome}, and not one of {allowed}"
+    if answer == "TaskStateError":
+        return
+    task, old = step.after[answer], step.before.get(answer)
+    assert (task.name, task.priority) == (node.name, node.priority or 0), f"{answer} lacks the new options"
+    if old:
+        kept = [(one.group, one.created_at, one.sequence, one.depends_on) for one in (old, task)]
+        assert kept[0] == kept[1], f"{answer} has lost its group, its place or its dependencies"
+        assert old.held == task.held or old.type == "foreign", f"{answer} has lost its hold"
+    else:
+        assert {one.id for one in holders} <= set(task.depends_on), f"{answer} is not behind every holder"
+    due = node.delay and step.now + node.delay
+    due = due and min(due, task.created_at + act.max_delay) if act.max_delay else due
+    if task.started_at is None:
+        times = (due, node.expires_in and step.now + node.expires_in)
+        assert (task.next_attempt_at, task.expires_at) == times, f"{answer} lacks the times {times}"
+    else:
+        assert (due or step.now) <= step.now, f"{answer} starts before {due}"
+
+
+def _outcome_of_replacing(step: Step, node: Node, holder: StoredTask) -> str:
+    """Return what comes of a replacing call that finds a holder: a refusal, a "new" task, or the id of that one."""
+    if holder.type != STORED_TYPES.get(node.type, node.type) and not holder.cancel_requested:
+        return "TaskStateError"
+    if holder.started_at is not None:
+        return "new"
+    named = [step.before[one] for one in set(holder.depends_on) - holder.behind if one in step.before]
+    depends = holder.takes_outputs or any(one.deduplication_key != node.deduplication_key for one in named)
+    return "TaskStateError" if depends else holder.id
+
+
+def _reopens_nothing_outdated(step: Step, act: Retried) -> None:
+    """S6.16: a later call that was cancelled counts if it is reopened."""
+    reopened = {task.id for task in step.reopened}
+    for call in _outdated_calls(step, act, lambda later: later.id in reopened):
+        # S23.14: a call that was cancelled only with its owner comes back for any task that takes its output.
+        if not call.cancelled_with_parent:
+            outdated = {call.id, *(one.id for one in own_parts(step.before, call) if one.parent_id)}
+            assert not outdated & reopened, f"{outdated & reopened} are outdated"
+
+
+def _reopens_what_is_current(step: Step, act: Retried) -> None:
+    """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if it is outdated or lacks its key."""
+    calls = _outdated_calls(step, act, act.is_chosen)
+    excused = {*below(step.before, calls), *(call.id for call in calls)}
+    for task in filter(has_fallen, step.before.values()) if act.with_dependents else ():
+        # The retry is refused if such a dependent cannot have its key.
+        excused.update(task.depends_on)
+    completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
+    for task in step.before.values():
+        is_free = set(task.depends_on) <= completed | (task.behind & task.tolerated)
+        if has_failed(task) and act.is_chosen(task) and is_free and task.id not in excused:
+            lacks_key = step.holders(task.deduplication_key, step.after)
+            assert lacks_key or not has_failed(step.after.get(task.id)), f"{task.id} is not reopened"
+
+
+def _outdated_calls(step: Step, act: Retried, counts: Callable[[StoredTask], bool]) -> list[StoredTask]:
+    """Return the ended replacing calls that have a later one of their key. A cancelled later one has to `count`."""
+    calls = [task for task in step.before.values() if task.is_replacing and act.is_bulk]
+    return [
+        call
+        for place, call in enumerate(calls, 1)
+        for later in calls[place:]
+        if later.deduplication_key == call.deduplication_key and not is_active(call)
+        if later.status is not TaskStatus.CANCELLED or counts(later)
+    ]

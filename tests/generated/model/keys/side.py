@@ -1,0 +1,75 @@
+"""A side whose tasks may have deduplication keys."""
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from typing import Any
+
+from durable_queue import DurableQueue, StoredTask, TaskContext
+from tests.generated.model.keys import admission
+from tests.generated.model.keys.latest import Witness
+from tests.generated.model.keys.order import OrderLaws
+from tests.generated.model.keys.step import Act, Enqueued, Replaced, Step, is_active
+from tests.generated.model.plans import Plan
+from tests.generated.model.sides import Side, Way
+from tests.generated.model.stories import HOUR
+
+
+class KeyedSide(Side):
+    """Is judged by the laws of keys. Its oracle hears of no task, and only follows the state of the queue."""
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._witness, self._order = Witness(), OrderLaws()
+        self._acts: list[tuple[Act, Any]] = []
+        self._with_steps: set[str] = set()
+
+    async def call(
+        self,
+        ask: Callable[[DurableQueue], Awaitable[Any]],
+        expect: object,
+        *,
+        act: Act | None = None,
+        way: Way = None,
+        **how: Any,
+    ) -> None:
+        answer = await self._ask(ask, way=way, **how)
+        assert answer != "StorageError" or self._has_failed, "a call fails although the storage works"
+        if isinstance(act, Replaced):
+            self._witness.hear(act.node.deduplication_key, act.node.secret, answer)
+        if act is not None:
+            self._acts.append((act, answer))
+
+    def next_moment(self) -> datetime:
+        # All times of the walk are whole hours.
+        return self.clock.now() + HOUR
+
+    def _note_end(self, task_id: str, how: str, plan: Plan | None) -> None:
+        self._acts.append((Enqueued(plan or Plan({}, {}, (), ()), by=task_id), None))
+
+    def _note_step(self, task_id: str, name: str, value: str | None, answer: str) -> None:
+        """The oracle judges steps, in the walks without keys."""
+
+    async def _judge(self, before: Mapping[str, StoredTask], events: Sequence[tuple[str, str]]) -> None:
+        step = Step(
+            before=before,
+            after={task.id: task for task in self.records},
+            events=events,
+            acts=self._acts,
+            with_steps=self._with_steps,
+            now=self.clock.now(),
+            is_complete=self.is_complete,
+        )
+        self._acts = []
+        self._witness.judge(self.records)
+        admission.judge(step)
+        self._order.judge(step)
+        started = [
+            task for task in self.records if self.storage.has_steps and is_active(task) and task.started_at
+        ]
+        self._with_steps = {task.id for task in started if await self.storage.get_step_names(task)}
+
+    @contextmanager
+    def _watching(self, context: TaskContext, secret: str) -> Iterator[None]:
+        with self._witness.watching(context.task_id, context.deduplication_key, secret):
+            yield
