@@ -282,11 +282,23 @@ class MultiProcessLoad:
         return [request_id for (request_id,) in self._select(UNTAKEN, key=key)]
 
     def _freeze(self, process):
-        """Suspend a process at a moment at which it does not have the write lock."""
+        """Suspend a process at a moment at which it keeps no other process from reading or writing."""
+        self._until(f"a moment at which {process.name} holds no lock", lambda: self._try_to_freeze(process))
+
+    def _try_to_freeze(self, process):
         with closing(sqlite3.connect(self._folder / "queue.db", timeout=PATIENCE)) as database:
             database.execute("BEGIN IMMEDIATE")
             process.child.send_signal(signal.SIGSTOP)
             os.waitpid(process.child.pid, os.WUNTRACED)
+        # A connection that closes asks whether it is the last one. In SQLite 3.40 it holds the PENDING lock for that
+        # moment, which needs no write lock, and keeps every new connection out.
+        try:
+            with closing(sqlite3.connect(self._folder / "queue.db", timeout=1)) as database:
+                database.execute("SELECT 1 FROM tasks LIMIT 1")
+        except sqlite3.OperationalError:
+            process.child.send_signal(signal.SIGCONT)
+            return False
+        return True
 
     def _finish(self):
         (self._folder / "finish").touch()
