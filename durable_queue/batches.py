@@ -11,6 +11,7 @@ from functools import partial, wraps
 from inspect import Signature
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeAlias, TypeVar, get_origin, overload
 
+from durable_queue._basics.running import is_in_direct_call
 from durable_queue._util.batched import (
     LEFT_OUT,
     Batched,
@@ -25,7 +26,6 @@ from durable_queue._util.checks import (
     is_coroutine_function,
     is_generator_function,
 )
-from durable_queue._util.running import is_in_direct_call
 from durable_queue._util.signatures import BATCHED, BY_POSITION, batched_of, signature_of
 from durable_queue._util.times import Duration
 from durable_queue.calls import Declaration, Output, declaration_of, source_of

@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Any, Literal, cast, get_args
 
 import attrs
 
+from durable_queue._basics.templates import is_template, output_ids
 from durable_queue._compat.records import guess_attempts_reset, guess_has_turn_time, guess_kind, unpickle
 from durable_queue._util import envelope, json_text
 from durable_queue._util.json_text import JsonText, Reader, Unordered, as_object, stored_text, text_list
-from durable_queue._util.templates import is_template, output_ids
 from durable_queue.clock import EPOCH, check_instant
 from durable_queue.errors import CorruptRecordError, FailureKind, PayloadError
 from durable_queue.retry import RetryPolicy

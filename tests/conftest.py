@@ -200,8 +200,8 @@ def long_query_timeout(request, monkeypatch):
 
 @pytest.fixture(autouse=True)
 def long_patience(monkeypatch):
-    """Put off the warning of S12.6 about the fake clock. A loaded machine may take five seconds to start a process."""
-    monkeypatch.setattr("durable_queue._engine.lifecycle.standstill.PATIENCE", 120.0)
+    """Put off the warning about the fake clock. A loaded machine may take five seconds to start a process."""
+    monkeypatch.setattr("durable_queue._engine.advice.standstill.PATIENCE", 120.0)
 
 
 @pytest.fixture(scope="session")

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple
 
+from durable_queue._basics.templates import renamed
 from durable_queue._core import transitions
 from durable_queue._core.admission import NO_CHILDREN, Draft, admit, refusal
 from durable_queue._core.concluding import conclude
@@ -14,7 +15,6 @@ from durable_queue._core.failures import failure_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util.json_text import JsonText
-from durable_queue._util.templates import renamed
 from durable_queue.capabilities import Capability
 from durable_queue.errors import (
     CorruptRecordError,

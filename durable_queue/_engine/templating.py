@@ -1,6 +1,6 @@
 """Encodes arguments or a result that contain outputs of other tasks.
 
-The data is encoded by its annotation. For each output, only its place in the data is stored. `_util/templates.py`
+The data is encoded by its annotation. For each output, only its place in the data is stored. `_basics/templates.py`
 describes the format.
 """
 
@@ -11,15 +11,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from durable_queue._basics.facts import MAKERS, Facts, facts_text, put_facts
+from durable_queue._basics.placeholders import placeholders_in
+from durable_queue._basics.templates import template_of
 from durable_queue._engine import notices
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
-from durable_queue._util.facts import MAKERS, Facts, facts_text, put_facts
 from durable_queue._util.json_text import SCALARS, JsonText
-from durable_queue._util.placeholders import placeholders_in
 from durable_queue._util.signatures import BY_NAME, BY_POSITION
-from durable_queue._util.templates import template_of
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (

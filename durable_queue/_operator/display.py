@@ -9,8 +9,9 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from pathlib import PurePath
 
+from durable_queue._basics import templates
 from durable_queue._states import Consumer
-from durable_queue._util import json_text, templates
+from durable_queue._util import json_text
 from durable_queue._util.times import utc_time
 from durable_queue.clock import SystemQueueClock
 from durable_queue.errors import SHORT_ID_LENGTH, PayloadError

@@ -1,4 +1,7 @@
-"""Small tools that any layer may import. They know nothing of tasks.
+"""Tools for JSON, arguments, threads, processes and the operating system. Any layer may import them.
 
-Four of them define stored formats: `json_text`, `facts`, `templates` and `envelope`.
+`json_text` and `envelope` define stored formats.
+
+Three modules know of tasks. `batched` and `signatures` stay here because pickles and digests of earlier releases can
+have their names. `option_homes` words an error of `checks`.
 """

@@ -1,4 +1,4 @@
-"""Which copy of a tool a worker runs, and whether a caller's command would run the same one (S13.25)."""
+"""Which copy of a tool a worker runs, and whether a caller's command would run the same one."""
 
 from __future__ import annotations
 

@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 import attrs
 
+from durable_queue._basics import templates
 from durable_queue._core.failures import has_contents
 from durable_queue._core.scheduling import GROUP
 from durable_queue._core.transitions import changed
-from durable_queue._util import templates
 from durable_queue._util.envelope import BEGINNING, key_id_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.clock import EPOCH

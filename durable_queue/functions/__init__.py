@@ -8,9 +8,9 @@ from types import CellType
 from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 
 import durable_queue
+from durable_queue._basics.running import current_backend
 from durable_queue._options.register import RegisterOptions
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
-from durable_queue._util.running import current_backend
 from durable_queue.calls import Call, Declaration
 from durable_queue.functions._methods import TaskMethod
 

@@ -13,11 +13,11 @@ from contextlib import suppress
 from hashlib import blake2b
 from typing import Any
 
+from durable_queue._basics.templates import Results, filled
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._util import json_text
-from durable_queue._util.templates import Results, filled
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.script._record import KeptKeys, record_in
 from durable_queue.script._stored_run import StoredRun

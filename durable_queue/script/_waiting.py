@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
 from durable_queue._engine.handlers.backend import PROGRAM_POLL_SECONDS, lock_name_of
-from durable_queue._util.program_locks import locked_among
+from durable_queue._engine.handlers.program_locks import locked_among
 from durable_queue._util.storage_faults import fault_of
 from durable_queue.blocking import BlockingQueue
 from durable_queue.clock import FakeQueueClock

@@ -18,8 +18,8 @@ from typing import Any, TypeAlias, get_args, get_origin
 import cattrs
 from cattrs.fns import identity
 
+from durable_queue._basics.facts import EXTRA_KEYS
 from durable_queue._util import json_text
-from durable_queue._util.facts import EXTRA_KEYS
 from durable_queue._util.json_text import SCALARS as SCALARS
 from durable_queue._util.tables import FOR_MISSING
 from durable_queue.errors import PayloadError

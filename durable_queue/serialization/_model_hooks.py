@@ -13,8 +13,8 @@ from typing import Annotated, Any
 
 import cattrs
 
+from durable_queue._basics.facts import UNSET
 from durable_queue._util import json_text
-from durable_queue._util.facts import UNSET
 from durable_queue.serialization._annotations import origin_of, type_name, validated_types
 from durable_queue.serialization._collection_hooks import (
     Inside,

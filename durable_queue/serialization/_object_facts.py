@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple, TypeAlias
 
-from durable_queue._util.facts import Facts, facts_at, members_of
+from durable_queue._basics.facts import Facts, facts_at, members_of
 
 _Table: TypeAlias = dict[int, tuple[object, Facts]]
 """By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again."""

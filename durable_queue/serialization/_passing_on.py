@@ -17,8 +17,8 @@ from typing import Any
 
 import cattrs
 
+from durable_queue._basics.facts import CLASS, EXTRA_KEYS
 from durable_queue._util import json_text
-from durable_queue._util.facts import CLASS, EXTRA_KEYS
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import origin_of, with_arguments_of
 from durable_queue.serialization._delivered import Delivered

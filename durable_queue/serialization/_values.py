@@ -9,8 +9,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 import cattrs
 
+from durable_queue._basics.facts import CLASS, EXTRA_KEYS, MAKERS, Facts, facts_at, has_fact, members_of
 from durable_queue._util import json_text
-from durable_queue._util.facts import CLASS, EXTRA_KEYS, MAKERS, Facts, facts_at, has_fact, members_of
 from durable_queue._util.json_text import JsonText
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import (

@@ -8,14 +8,14 @@ from functools import partial, reduce
 from operator import getitem
 from typing import Any, overload
 
+from durable_queue._basics.facts import facts_from
+from durable_queue._basics.templates import output_ids
 from durable_queue._engine.notices import muted
 from durable_queue._engine.registry.arguments import arguments_of
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType, returns_of_maker
 from durable_queue._engine.templating import has_outputs
 from durable_queue._util import json_text
-from durable_queue._util.facts import facts_from
-from durable_queue._util.templates import output_ids
 from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.errors import PayloadError

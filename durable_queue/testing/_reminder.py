@@ -6,8 +6,8 @@ import asyncio
 import logging
 from contextlib import suppress
 
+from durable_queue._engine.advice import standstill
 from durable_queue._engine.engine import Engine
-from durable_queue._engine.lifecycle import standstill
 from durable_queue.clock import SystemQueueClock
 from durable_queue.testing._turns import Turns
 

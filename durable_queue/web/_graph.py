@@ -9,7 +9,7 @@ from graphlib import TopologicalSorter
 
 import attrs
 
-from durable_queue._util.rings import without_rings
+from durable_queue._operator.rings import without_rings
 from durable_queue.errors import CorruptRecordError
 from durable_queue.queue import DurableQueue
 from durable_queue.storage._ordering import order_key

@@ -13,7 +13,8 @@ from types import SimpleNamespace
 import pytest
 
 from durable_queue._command.jobs import journal
-from durable_queue._util import guarded_tree, process_tree
+from durable_queue._engine.handlers import guarded_tree
+from durable_queue._util import process_tree
 from durable_queue.testing import make_context
 from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file import network, opening

@@ -262,6 +262,7 @@ def test_a_worker_stays_for_a_schedule_on_request_until_that_is_removed(tool):
         ("", TIME + r"the worker ends.*'feed'.*schedules=True.*\n"),
         ("import logging; logging.basicConfig()", "WARNING:durable_queue:the worker ends.*\n"),
         ("OPTIONS['schedules'] = False", ""),
+        ("once = main\ndef main(): once(); once()", TIME + "the worker ends.*\n"),
     ],
 )
 def test_a_worker_that_leaves_a_schedule_says_so(tool, lines, log):

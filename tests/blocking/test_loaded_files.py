@@ -235,7 +235,6 @@ def test_the_option_for_a_safe_path(words, is_added, tmp_path, monkeypatch):
 
 @needs_symlinks
 def test_environments_differ_although_their_pythons_lead_to_one_file(tmp_path):
-    """S13.25."""
     for name in ("one", "two"):
         (tmp_path / name / "bin").mkdir(parents=True)
         (tmp_path / name / "pyvenv.cfg").touch()

@@ -124,7 +124,7 @@ def test_an_upgrade_that_keeps_the_first_file_of_a_package_is_followed(tool, mon
 
 @needs_symlinks
 def test_a_worker_of_another_environment_or_script_gets_a_warning(tool, caplog):
-    """S13.25: only the first command is ever started."""
+    """Only the first command is ever started."""
     first = tool.stay()
     (other := tool.folder / "other").mkdir()
     (other / "pyvenv.cfg").touch()
@@ -141,7 +141,7 @@ def test_a_worker_of_another_environment_or_script_gets_a_warning(tool, caplog):
 
 
 def test_a_worker_of_another_installation_gets_the_warning_after_its_restart(tool, caplog):
-    """S13.25, S13.27."""
+    """S13.27."""
     tool.stay()
     tool.edit()
     tool.queue.ensure_worker([sys.executable, tool.folder / "other.py", "work"])
@@ -153,7 +153,6 @@ def test_a_worker_of_another_installation_gets_the_warning_after_its_restart(too
     ("first", "second"), [(["nice"], []), ([], ["nice", "-n", "5"]), (["nice"], ["nice"])]
 )
 def test_a_wrapper_does_not_make_another_installation_or_hide_one(tool, caplog, first, second):
-    """S13.25."""
     command, tool.command = tool.command, [*first, *tool.command]
     tool.stay()
     tool.queue.ensure_worker([*second, *command])
@@ -164,7 +163,6 @@ def test_a_wrapper_does_not_make_another_installation_or_hide_one(tool, caplog, 
 
 
 def test_the_same_module_from_another_copy_gets_a_warning(tool, caplog, monkeypatch):
-    """S13.25."""
     (other := tool.folder / "other").mkdir()
     shutil.copy(tool.script, other)
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([python_path(), str(tool.folder)]))

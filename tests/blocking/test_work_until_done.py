@@ -146,7 +146,7 @@ def begin_to_wait(in_thread, caplog, monkeypatch):
     """Starts `work_until_done`, and returns once it has warned that the fake clock keeps a delayed task waiting."""
 
     def begin(queue):
-        monkeypatch.setattr("durable_queue._engine.lifecycle.standstill.PATIENCE", 0.01)
+        monkeypatch.setattr("durable_queue._engine.advice.standstill.PATIENCE", 0.01)
         working = in_thread(queue.work_until_done)
         until(lambda: "clock" in caplog.text)
         return working
@@ -155,7 +155,7 @@ def begin_to_wait(in_thread, caplog, monkeypatch):
 
 
 def test_it_ends_when_the_task_that_it_stays_for_is_cancelled(make_queue, file, begin_to_wait):
-    """S12.6, S13.19."""
+    """S13.19."""
     tool = make_queue(file)
     later = tool.enqueue(Work(1), delay=3600)
     working = begin_to_wait(make_queue(file))

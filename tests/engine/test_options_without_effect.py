@@ -78,8 +78,10 @@ def test_the_signature_has_the_plain_defaults():
 
 
 @pytest.fixture
-def script(script, make_queue):
+def script(script, make_queue, clock, monkeypatch):
     """A handler that holds its tasks until the test ends. It needs `make_queue` to let go before the queues close."""
+    # The queue is to take this clock for a real one, under which somebody waits.
+    monkeypatch.setattr(clock, "is_simulated", False)
     script.hold(*range(3))
     yield script
     script.let_go(*range(3))
@@ -109,6 +111,16 @@ async def test_a_task_that_waits_only_for_the_default_slot_gets_one_warning(
     await settle()
 
     assert len(warnings(caplog, "give the queue a higher max_concurrent_tasks")) == 1
+
+
+@memory_only
+async def test_the_default_slot_gets_no_warning_under_a_simulated_clock(queue, script, clock, caplog):
+    clock.is_simulated = True
+    queue.register(Work, script, max_concurrent=8)
+
+    await start_first_of(queue, script, [Work(0), Work(1)])
+
+    assert caplog.messages == []
 
 
 @memory_only

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import psutil
 
-from durable_queue._util import program_locks
+from durable_queue._engine.handlers import program_locks
 from tests.helpers.waiting import until
 
 

@@ -125,7 +125,7 @@ def desk(tmp_path):
 @twice_without_warnings("ask_api.py", expected=["the queue ends: a handler has raised SystemExit"])
 @pytest.mark.long
 def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
-    """S29.2, S29.5, S29.7, S29.8, S29.11, S29.12, S29.13, S29.14, S30.2, S30.4, S30.5, S30.8."""
+    """S29.2, S29.5, S29.7, S29.8, S29.11, S29.12, S29.13, S30.2, S30.4, S30.5, S30.8."""
     # A wrong key leaves an unfinished run, and is not remembered as the answer of a row.
     desk.key = "wrong"
     with desk.started() as process:

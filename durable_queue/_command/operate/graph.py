@@ -17,8 +17,8 @@ from durable_queue._command.operate.store import CommandError, Store
 from durable_queue._core.family import Family, families_of
 from durable_queue._operator.display import visible
 from durable_queue._operator.explained import describe_family
+from durable_queue._operator.rings import without_rings
 from durable_queue._operator.states import state_of
-from durable_queue._util.rings import without_rings
 from durable_queue.storage._ordering import order_key
 
 MAX_TASKS = 10_000

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import cattrs
 
+from durable_queue._basics.templates import Results
 from durable_queue._core.outputs import argument_results
 from durable_queue._engine.attempts.progress import ProgressBoard, Subject
 from durable_queue._engine.attempts.references import default_reference
@@ -28,7 +29,6 @@ from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads, Threads, WaitingThread
 from durable_queue._util.checks import check_name, is_generator_function
 from durable_queue._util.loops import is_in, running_loop
-from durable_queue._util.templates import Results
 from durable_queue.clock import QueueClock, check_instant, is_past_only_by_default, later
 from durable_queue.errors import (
     EffectDoneError,

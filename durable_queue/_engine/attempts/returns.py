@@ -8,18 +8,19 @@ from typing import Any
 
 import attrs
 
+from durable_queue._basics.facts import facts_text
+from durable_queue._basics.templates import RESULT
 from durable_queue._core.children import Ending, NewTasks
 from durable_queue._core.scheduling import GROUP
+from durable_queue._engine.advice.spawns import warn_if_spawns_itself
 from durable_queue._engine.attempts.errors import failed_outcome
 from durable_queue._engine.drafting import Drafter, Drafting, Node, inherited_options
 from durable_queue._engine.handlers.backend import HandlerReturn
-from durable_queue._engine.notices import JSON, SPAWNS_ITSELF, output_is_unused, result_becomes_json
+from durable_queue._engine.notices import JSON, output_is_unused, result_becomes_json
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util.checks import AUTOMATIC
-from durable_queue._util.facts import facts_text
-from durable_queue._util.templates import RESULT
 from durable_queue.calls import Call
 from durable_queue.errors import TaskStateError
 from durable_queue.outcomes import Completed, HandedOff, Outcome, Postponed
@@ -84,20 +85,9 @@ async def ending_of(
     # A postponed handler comes back to its outputs.
     if returned.taken and not isinstance(outcome, Postponed) and (unused := last_unused(returned.taken)):
         task_type.notices.warn(output_is_unused(str(unused.function)))
-    if new_tasks is not None and task.deduplication_key is not None and _repeats_at_once(task, new_tasks):
-        task_type.notices.warn(SPAWNS_ITSELF)
+    if new_tasks is not None and task.deduplication_key is not None:
+        warn_if_spawns_itself(task, task_type, new_tasks)
     return Ending(outcome, new_tasks)
-
-
-def _repeats_at_once(task: StoredTask, new_tasks: NewTasks) -> bool:
-    """Whether a task spawns its own call under its own key, with nothing to wait for."""
-    return any(
-        new.deduplication_key == task.deduplication_key
-        and (new.type, new.payload_text) == (task.type, task.payload_text)
-        and not (new.depends_on or new.parent_id or new.is_input)
-        and (new.next_attempt_at is None or new.next_attempt_at <= new_tasks.created_at)
-        for new in (draft.record for draft in new_tasks.drafts)
-    )
 
 
 def last_unused(taken: Sequence[Call[Any]]) -> Call[Any] | None:

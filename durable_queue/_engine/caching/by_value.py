@@ -19,6 +19,7 @@ from contextlib import suppress
 from itertools import takewhile
 from typing import Any, NamedTuple
 
+from durable_queue._basics.templates import Results
 from durable_queue._caching.entries import Result, UnderEveryKey, entry_name, results_in, text_of
 from durable_queue._core.outputs import argument_results
 from durable_queue._core.transaction import Transaction
@@ -27,7 +28,6 @@ from durable_queue._engine.caching.sentences import EARLIER_VERSIONS_COUNT, HAS_
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.json_text import JsonText
-from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry
 from durable_queue.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue.outcomes import Completed

@@ -19,6 +19,7 @@ from functools import cache, partial
 from itertools import takewhile
 from typing import NamedTuple, TypeVar, cast
 
+from durable_queue._basics.templates import Results
 from durable_queue._caching import names
 from durable_queue._caching.compat import upgraded, with_files_by_role
 from durable_queue._caching.entries import Result, results_in, text_of
@@ -40,7 +41,6 @@ from durable_queue._engine.simulation import open_simulations, simulation_of, st
 from durable_queue._engine.storage_faults import Faults
 from durable_queue._engine.threads import HandlerThreads
 from durable_queue._util.json_text import JsonText
-from durable_queue._util.templates import Results
 from durable_queue.capabilities import CacheEntry
 from durable_queue.clock import QueueClock
 from durable_queue.errors import PayloadError, TaskNotFoundError

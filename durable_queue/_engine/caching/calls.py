@@ -8,13 +8,13 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING
 
+from durable_queue._basics.facts import facts_text
+from durable_queue._basics.templates import Results, filled
 from durable_queue._caching.entries import Result, entry_name
 from durable_queue._caching.files import parts_of, paths_among
 from durable_queue._caching.states import State
 from durable_queue._engine.registry.task_type import TaskType
-from durable_queue._util.facts import facts_text
 from durable_queue._util.json_text import SCALARS, unlimited_text
-from durable_queue._util.templates import Results, filled
 from durable_queue.serialization._functions import FunctionCodec
 from durable_queue.tasks import StoredTask
 

@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import cattrs
 
+from durable_queue._basics import running
+from durable_queue._engine.handlers import program_locks
 from durable_queue._engine.handlers.running_step import RunningStep, StartedProgram, running_step
 from durable_queue._engine.notices import Notice
-from durable_queue._util import program_locks, running
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
 from durable_queue._util.loops import Returned, is_in

@@ -13,6 +13,7 @@ from hashlib import blake2b
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, Unpack
 
+from durable_queue._basics.running import is_in_direct_call
 from durable_queue._core.failures import check_decrypted
 from durable_queue._engine.handlers.backend import Backend, Spawned, current_backend
 from durable_queue._engine.handlers.reports import MOST_PLAUSIBLE_FRACTION, check_fraction, check_message
@@ -21,7 +22,6 @@ from durable_queue._engine.registry.arguments import Arguments, call_with
 from durable_queue._options.enqueue import EnqueueOptions, known_options
 from durable_queue._util.checks import check_delay, check_name, check_optional_delay
 from durable_queue._util.exports import set_module
-from durable_queue._util.running import is_in_direct_call
 from durable_queue.calls import Call, snapshot
 from durable_queue.clock import Duration
 from durable_queue.errors import QueueStateError, TaskCancelledError, TaskNotFoundError

@@ -23,8 +23,8 @@ from typing import IO, Any, Self
 
 from durable_queue._engine.handlers.backend import PROGRAM_POLL_SECONDS, Backend
 from durable_queue._engine.handlers.drained_pipe import DrainedPipe
+from durable_queue._engine.handlers.guarded_tree import GuardedTree
 from durable_queue._engine.notices import DESCENDANT_IS_ENDED
-from durable_queue._util.guarded_tree import GuardedTree
 from durable_queue._util.loops import running_loop
 from durable_queue._util.subprocesses import Popen, poll_uncounted
 from durable_queue.clock import SystemQueueClock

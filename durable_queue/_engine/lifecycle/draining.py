@@ -8,7 +8,6 @@ from datetime import timedelta
 from functools import partial
 
 from durable_queue._engine.client.writer import Writer
-from durable_queue._engine.lifecycle.standstill import watching
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.methods.waits import Waits
@@ -72,7 +71,7 @@ class Draining:
         probed: Collection[str] = ()
         while True:
             writer.wake()
-            with watching(self._parts, None if horizon or retries else ()):
+            with self._parts.watching(None if horizon or retries else ()):
                 if not await self._notifier.holds_within(is_over, self._left_of(timeout, began)):
                     if left is not None and all(map(limiter.is_gated, probed)):
                         # The queue was drained before, and a probe that has opened no gate is no reason for an error.

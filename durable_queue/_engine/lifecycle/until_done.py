@@ -15,11 +15,10 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 
-from durable_queue._core.scheduling import GROUP, next_runs
+from durable_queue._engine.advice.left_schedules import warn_of_left_schedules
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
 from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle
-from durable_queue._engine.lifecycle.standstill import watching
 from durable_queue._engine.loop.code_guard import CodeGuard
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
@@ -134,7 +133,9 @@ class UntilDone:
             if self._is_stopped_by_others:
                 return False
             if not (await self._find_work() or await self._has_new_waiting()):
-                await self._warn_of_schedules()
+                # Whoever has started a worker by hand can see that it has ended.
+                if self._duty is not None and self._schedules is None:
+                    await warn_of_left_schedules(self._parts.storage)
                 if self._has_passed_over:
                     logger.warning(
                         "the worker ends, and leaves the tasks that need the new code to the next ensure_worker",
@@ -224,7 +225,7 @@ class UntilDone:
         return is_idle and (self._is_done or self._looked_at != self._version)
 
     async def _wait_for_news(self) -> None:
-        with watching(self._parts, [self._awaited.id] if self._awaited else []):
+        with self._parts.watching([self._awaited.id] if self._awaited else []):
             await self._parts.notifier.until(self._has_news)
 
     async def _find_work(self) -> StoredTask | None:
@@ -270,19 +271,6 @@ class UntilDone:
         The worker stays for an older task that it passes over, because a repair of the tool then restarts the worker.
         """
         return self._duty is not None and self._parts.passes_over(task) and self._duty.is_newer(task)
-
-    async def _warn_of_schedules(self) -> None:
-        """Say which schedules nobody will run. Whoever has started a worker by hand can see that it has ended."""
-        if self._duty is None or self._schedules is not None:
-            return
-        runs = next_runs(await self._parts.storage.get_by_group(GROUP, status=TaskStatus.PENDING))
-        if names := sorted({rule.name for rule, run in runs if can_be_claimed(run)}):
-            logger.warning(
-                "the worker ends, so these schedules do not run on time: %s; call work_until_done(schedules=True) to "
-                "stay for them, or pass schedules=False to leave them without this warning",
-                ", ".join(map(repr, names)),
-                extra={"task_id": None, "task_type": None},
-            )
 
     def _gate_to_name(self, task: StoredTask) -> str | None:
         if self._has_named_gate or task.status is TaskStatus.RUNNING:

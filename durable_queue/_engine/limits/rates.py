@@ -9,8 +9,8 @@ from datetime import timedelta
 from operator import eq
 from typing import TYPE_CHECKING, Any, TypeAlias
 
+from durable_queue._basics.templates import Results
 from durable_queue._engine.registry.task_type import BROKEN_KEY, NO_LIMIT, TaskType
-from durable_queue._util.templates import Results
 from durable_queue.clock import QueueClock
 from durable_queue.tasks import StoredTask
 

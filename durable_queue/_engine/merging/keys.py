@@ -6,13 +6,13 @@ import json
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from durable_queue._basics.facts import facts_at, facts_from
 from durable_queue._core.precedence import is_last_run
 from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.limits.rates import RateKeys, keys_of
 from durable_queue._engine.registry.migration import migrated
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
-from durable_queue._util.facts import facts_at, facts_from
 from durable_queue._util.signatures import POSITIONAL
 from durable_queue.tasks import StoredTask
 

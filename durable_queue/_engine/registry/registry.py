@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import cattrs
 
+from durable_queue._basics.facts import facts_from
 from durable_queue._core.failures import no_handler
 from durable_queue._engine.notices import IGNORES_RERUN_OF_QUEUE, Notices, has_several_forms
 from durable_queue._engine.registry.django_tasks import about_django_task, django_path_of
@@ -21,7 +22,6 @@ from durable_queue._util import json_text
 from durable_queue._util.checks import (
     check_name,
 )
-from durable_queue._util.facts import facts_from
 from durable_queue.calls import Call, Declaration, MethodDeclaration, declaration_of
 from durable_queue.errors import (
     DuplicateTaskTypeError,

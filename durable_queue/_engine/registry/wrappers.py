@@ -16,12 +16,12 @@ from typing import Any
 
 import attrs
 
+from durable_queue._basics.templates import Results, filled
 from durable_queue._engine.registry.arguments import arguments_of, call_with
 from durable_queue._engine.registry.migration import migrated
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
 from durable_queue._util.signatures import BY_POSITION, POSITIONAL, UNWRAPPED, CallForm, Unwrapped
-from durable_queue._util.templates import Results, filled
 from durable_queue.calls import Call, Declaration
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec

@@ -1,4 +1,4 @@
-"""The warning about an uncached task that edits the file of a cached call (S29.15)."""
+"""The warning about an uncached task that edits the file of a cached call."""
 
 from pathlib import Path
 
@@ -43,7 +43,6 @@ def warnings_after(make_queue, caplog, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("options", [{}, {"cache_by": lambda how: how}], ids=["uncached", "cache_by"])
 async def test_an_edit_is_named(warnings_after, options):
-    """S29.15."""
     [warning] = await warnings_after("edit", **options)
 
     assert "a call of 'download' has returned was then changed by another call of 'use'" in warning
@@ -51,10 +50,8 @@ async def test_an_edit_is_named(warnings_after, options):
 
 @pytest.mark.parametrize("how", ["copy", "delete"])
 async def test_a_task_that_reads_or_deletes_the_file_gets_no_warning(warnings_after, how):
-    """S29.15."""
     assert await warnings_after(how) == []
 
 
 async def test_a_task_is_not_blamed_for_an_earlier_edit(warnings_after):
-    """S29.15."""
     assert await warnings_after("copy", between=lambda: Path("song").write_text("edited by hand")) == []

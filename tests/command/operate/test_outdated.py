@@ -31,7 +31,6 @@ def test_why_names_the_newer_task_and_advises_only_its_retry(cli):
 
 
 def test_the_command_warns_also_if_another_process_makes_the_retry(cli, service):
-    """S6.17."""
     service.register(Mail, lambda mail, context: None)
     service.start()
 

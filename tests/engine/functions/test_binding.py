@@ -459,7 +459,6 @@ async def test_limit_by_takes_any_value_that_can_be_stored(make_queue, caplog, k
     ids=["counted", "printed", "passed to a call that is dropped", "only bound"],
 )
 async def test_a_dropped_output_is_logged_once(queue, caplog, body):
-    """S22.17."""
     for _ in range(2):
         assert (await run(queue, returning(body))).status.value == "completed"
 
@@ -469,7 +468,6 @@ async def test_a_dropped_output_is_logged_once(queue, caplog, body):
 
 @memory_only
 async def test_an_output_that_is_spawned_or_enqueued_is_used(queue, caplog):
-    """S22.17."""
 
     async def body():
         TaskContext.current().spawn(total.bind([fetch.bind("a").output]))
@@ -482,7 +480,6 @@ async def test_an_output_that_is_spawned_or_enqueued_is_used(queue, caplog):
 
 @memory_only
 async def test_a_handler_that_postpones_may_drop_its_outputs(queue, caplog):
-    """S22.17."""
     parent = await run(
         queue, returning(lambda: fetch.bind("a").output is TaskContext.current().postpone(delay=HOUR))
     )

@@ -76,7 +76,6 @@ async def logged_for(result_of, caplog, stored, declared, **options):
     ],
 )
 async def test_the_log_names_the_type_once_and_not_the_key(result_of, caplog, declared, name):
-    """S22.17."""
     assert await logged_for(result_of, caplog, {"name": "a", "count": 2, SECRET: 3}, declared) == [
         f"a stored value loses a field that {name} does not declare; if the field matters, declare it"
     ]
@@ -84,7 +83,6 @@ async def test_the_log_names_the_type_once_and_not_the_key(result_of, caplog, de
 
 @pytest.mark.parametrize("declared", [Row, Item])
 async def test_a_field_that_may_have_been_renamed_is_named(result_of, caplog, declared):
-    """S22.17."""
     [warning] = await logged_for(result_of, caplog, {"name": "a", "qty": 4}, declared)
 
     assert warning.endswith("If it was renamed to 'count', raise version= and give migrate=")
@@ -92,17 +90,15 @@ async def test_a_field_that_may_have_been_renamed_is_named(result_of, caplog, de
 
 @pytest.mark.parametrize("declared", [Row, Item, Counted, Named[str] | Row | None, dict[str, Any]])
 async def test_a_type_that_declares_every_field_gets_no_warning(result_of, caplog, declared):
-    """S22.17: in a union, only the member that is chosen counts."""
+    """In a union, only the member that is chosen counts."""
     assert await logged_for(result_of, caplog, {"name": "a", "count": 2}, declared) == []
 
 
 async def test_a_field_that_is_only_missing_gets_no_warning(result_of, caplog):
-    """S22.17."""
     assert await logged_for(result_of, caplog, {"name": "a"}, Item) == []
 
 
 async def test_a_dict_that_is_refused_gets_no_warning_as_well(make_queue, caplog):
-    """S22.17."""
 
     @task
     async def save(row: Row) -> None: ...
@@ -113,7 +109,6 @@ async def test_a_dict_that_is_refused_gets_no_warning_as_well(make_queue, caplog
 
 
 async def test_an_old_worker_says_that_it_drops_a_new_field(make_queue, caplog):
-    """S22.17."""
 
     @dataclass
     class Newer(Item):
@@ -139,7 +134,6 @@ def converter():
 
 
 async def test_a_renamed_field_is_named_also_beside_a_tag(result_of, caplog, converter):
-    """S22.17."""
     stored = {"_type": "Item", "name": "a", "qty": 4}
     [warning] = await logged_for(result_of, caplog, stored, Item | Coupon, converter=converter)
 
@@ -148,7 +142,6 @@ async def test_a_renamed_field_is_named_also_beside_a_tag(result_of, caplog, con
 
 @pytest.mark.parametrize(("declared", "value"), [(Item | Coupon, Item("a")), (Page, {"title": "a"})])
 async def test_a_key_that_a_hook_adds_gets_no_warning(result_of, caplog, converter, declared, value):
-    """S22.17."""
 
     @task
     async def echo(received: declared) -> declared:

@@ -108,7 +108,6 @@ async def test_some_reports_that_do_not_fit_are_accepted_with_a_warning(
 
 @memory_only
 async def test_a_report_that_json_changes_names_the_missing_annotation(make_queue, caplog):
-    """S22.17."""
     async with make_queue(tasks=[undeclared]) as queue:
         task_id = await handed_off(queue, undeclared)
         await queue.complete_hand_off(task_id, reference="ref", result=Decimal("1.5"))

@@ -1,4 +1,4 @@
-"""The warning about a datetime that is not the same in UTC (S22.17)."""
+"""The warning about a datetime that is not the same in UTC."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone, tzinfo

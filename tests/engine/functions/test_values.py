@@ -463,7 +463,7 @@ async def test_an_output_that_would_be_misread_is_refused(result_of, returns, re
 async def test_a_reader_with_another_annotation_gets_its_value(
     result_of, caplog, returns, value, reads, arrives
 ):
-    """S22.9, S22.17: nothing is refused or logged."""
+    """S22.9: nothing is refused or logged."""
     make = making(returns, value)
 
     assert await result_of(reading(reads).bind(make.bind().output), make) == repr(arrives)
@@ -487,7 +487,7 @@ async def test_a_reader_with_another_annotation_gets_its_value(
 async def test_the_log_names_the_annotation_that_a_value_needs(
     make_queue, caplog, returns, value, reads, advice
 ):
-    """S22.17: once for each function."""
+    """Once for each function."""
     make, read = making(returns, value), reading(reads)
     async with make_queue(tasks=[make, read]) as queue:
         for _ in range(2):
@@ -507,7 +507,6 @@ async def test_the_log_names_the_annotation_that_a_value_needs(
     ],
 )
 async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of, caplog, value, reads):
-    """S22.17."""
     make = making(type(value), value)
 
     assert reads.__name__ in await result_of(reading(reads).bind(make.bind().output), make)
@@ -530,7 +529,6 @@ async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of,
 async def test_an_integer_that_is_rounded_for_a_float_is_warned_of(
     result_of, caplog, declared, number, arrives
 ):
-    """S22.17."""
     make = making(int, number)
 
     assert await result_of(reading(declared).bind(make.bind().output), make) == repr(arrives)
@@ -539,7 +537,6 @@ async def test_an_integer_that_is_rounded_for_a_float_is_warned_of(
 
 @memory_only
 async def test_the_annotation_that_is_suggested_for_a_defaultdict_works(result_of, caplog):
-    """S22.17."""
     counts = defaultdict(int, a=1)
     await result_of(making(Any, counts).bind())
 
@@ -565,7 +562,6 @@ async def test_a_dict_with_a_subclass_output_gets_the_typed_dict_that_keeps_its_
 
 @memory_only
 async def test_a_suggested_annotation_can_be_pasted_into_a_script(result_of, caplog):
-    """S22.17."""
     item = make_dataclass("Item", [])
     item.__module__ = "__main__"
     await result_of(making(Any, [item()]).bind())
@@ -583,14 +579,12 @@ async def test_a_suggested_annotation_can_be_pasted_into_a_script(result_of, cap
     ],
 )
 async def test_a_refused_argument_is_told_the_annotation_that_would_store_it(result_of, value, said):
-    """S22.17."""
     with pytest.raises(PayloadError, match=said):
         await result_of(reading(Any).bind(value))
 
 
 @memory_only
 async def test_a_parent_without_an_annotation_is_warned(result_of, caplog):
-    """S22.17."""
     price = making(Decimal, Decimal("1.5"), "price")
 
     assert await result_of(making(Any, lambda: [price.bind().output]).bind(), price) == ["1.5"]

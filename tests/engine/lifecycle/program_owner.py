@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from durable_queue import BlockingQueue, run, stop_on_signals, task
-from durable_queue._util.guarded_tree import GuardedTree
+from durable_queue._engine.handlers.guarded_tree import GuardedTree
 from tests.runners.every_place import programs
 
 

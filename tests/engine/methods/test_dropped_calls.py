@@ -25,7 +25,6 @@ def queue(make_queue):
 
 
 async def test_other_arguments_get_one_warning_that_names_replace(queue, caplog):
-    """S2.19."""
     ids = {await queue.enqueue(upload.bind("SECRET"[:n]), deduplication_key="SECRET") for n in range(1, 7)}
 
     await run_all(queue)
@@ -95,7 +94,6 @@ async def test_a_value_other_than_the_default_is_another_call(queue, caplog):
 async def test_a_call_that_is_dropped_for_a_much_later_task_gets_one_warning(
     queue, caplog, options, warnings
 ):
-    """S2.19."""
     await queue.enqueue(upload.bind("a"), deduplication_key="k", delay=61)
 
     for _ in range(2):
@@ -105,7 +103,6 @@ async def test_a_call_that_is_dropped_for_a_much_later_task_gets_one_warning(
 
 
 async def test_a_call_that_is_dropped_for_a_late_retry_gets_no_warning(make_queue, caplog):
-    """S2.19."""
     queue = make_queue(work=fail)
     first = await queue.enqueue(Work(1), deduplication_key="k", retry_policy=tries(2, HOUR))
     await run_all(queue)
@@ -116,7 +113,6 @@ async def test_a_call_that_is_dropped_for_a_late_retry_gets_no_warning(make_queu
 
 
 async def test_a_task_that_an_old_failure_cancels_at_once_gets_one_warning(queue, storage, caplog):
-    """S2.21."""
     await storage.save(record_of("old", TaskStatus.FAILED, 1))
 
     ids = [await queue.enqueue(mail.bind(text), depends_on=["old"]) for text in "ab"]

@@ -183,7 +183,6 @@ async def test_explain_names_the_newest_call_and_advises_no_retry(notes):
 @atomic_only
 @pytest.mark.parametrize("function", ["upload", "publish"])
 async def test_a_retry_by_id_works_and_warns_once(notes, caplog, function):
-    """S6.17."""
     a, b, c = [await notes.save(text, function) for text in "abc"]
     caplog.clear()
     await notes.go_online(lambda queue: queue.retry(c))
@@ -207,7 +206,7 @@ def failed_call(number, key):
 @pytest.mark.medium
 @pytest.mark.parametrize("at_once", [1, 400])
 async def test_many_retries_by_id_share_a_search_and_still_warn(make_queue, storage, caplog, at_once):
-    """S6.17: only the last of them is outdated."""
+    """Only the last of them is outdated."""
     await storage.apply([Save(failed_call(n, min(n, 399))) for n in range(401)])
     queue = make_queue()
 

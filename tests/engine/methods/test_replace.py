@@ -601,7 +601,6 @@ async def test_another_function_follows_a_holder_that_is_being_cancelled(make_qu
 @atomic_only
 @pytest.mark.parametrize("way", ["latest", "oldest first", "group"])
 async def test_a_cancel_warns_only_if_it_leaves_an_earlier_call_to_its_retry(make_queue, caplog, way):
-    """S6.17."""
     queue = make_queue(work=fail)
     first = await save(queue, 1, group="g", retry_policy=tries(2, HOUR))
     await run_all(queue)
@@ -616,7 +615,6 @@ async def test_a_cancel_warns_only_if_it_leaves_an_earlier_call_to_its_retry(mak
 
 @memory_only
 async def test_a_cancel_of_an_ordinary_successor_gets_no_warning(make_queue, caplog):
-    """S6.17."""
     queue = make_queue(work=hand_off)
     first = await queue.enqueue(Work(1), deduplication_key="note", retry_policy=tries(2, HOUR))
     await run_all(queue)
@@ -644,7 +642,6 @@ async def preview(text):
 @memory_only
 @pytest.mark.parametrize(("function", "warnings"), [(annotated, 1), (unannotated, 1), (preview, 0)])
 async def test_a_cached_function_without_a_result_gets_one_warning(make_queue, caplog, function, warnings):
-    """S6.17."""
     queue = make_queue(tasks=[function])
     await queue.start()
 
@@ -656,7 +653,6 @@ async def test_a_cached_function_without_a_result_gets_one_warning(make_queue, c
 
 @memory_only
 async def test_a_hit_of_an_ordinary_call_gets_no_such_warning(make_queue, caplog):
-    """S6.17."""
     queue = make_queue(tasks=[unannotated])
     await queue.start()
 

@@ -165,7 +165,7 @@ async def test_two_parents_that_fell_with_one_task_are_reopened_in_their_order(m
 
 
 async def test_a_parent_does_not_become_the_successor_of_a_later_task(backups, clock, caplog):
-    """S6.3, S6.17, S23.6: `retry_group` runs its children all the same, and says so."""
+    """S6.3, S23.6: `retry_group` runs its children all the same, and says so."""
     [old] = await backups.let_fail(clock, "a", as_successors=False)
     new = await backups.queue.enqueue(backups.back_up.bind("b"), deduplication_key="backup", delay=3600)
     caplog.clear()

@@ -1,4 +1,4 @@
-"""The warning about a wait under a fake clock that nobody moves (S12.6)."""
+"""The warning about a wait under a fake clock that nobody moves."""
 
 import asyncio
 import datetime as dt
@@ -7,7 +7,7 @@ import pytest
 from freezegun import freeze_time
 
 from durable_queue import DurableQueue, FakeQueueClock, RateLimit
-from durable_queue._engine.lifecycle import standstill
+from durable_queue._engine.advice import standstill
 from durable_queue.testing import FAKE_START, advance, simulate
 from tests.engine.common import HOUR, SECOND, memory_only, pass_turns, run_all, tries
 from tests.engine.handlers import fail, succeed
@@ -43,7 +43,6 @@ def warnings(caplog):
 
 @pytest.mark.parametrize("why", ["retry", "delay of a dependency", "rate"])
 async def test_a_task_that_waits_for_a_time_is_named_once(queue, clock, caplog, begin_wait, why):
-    """S12.6."""
     queue.register(Other, succeed)
     queue.register(Work, fail, rate_limit=RateLimit(1, per=HOUR) if why == "rate" else None)
     if why == "retry":
@@ -117,7 +116,6 @@ async def hang(task, context):
 @pytest.mark.parametrize(("timeout", "count"), [(60, 1), (None, 0)])
 @pytest.mark.parametrize("wait", ["wait", "drain"])
 async def test_a_running_task_is_named_if_it_has_a_timeout(queue, caplog, begin_wait, wait, timeout, count):
-    """S12.6."""
     queue.register(Work, hang, timeout=timeout)
     task_id = await queue.enqueue(Work())
     await queue.start()
@@ -129,7 +127,6 @@ async def test_a_running_task_is_named_if_it_has_a_timeout(queue, caplog, begin_
 
 
 async def test_a_drain_with_a_horizon_names_the_task_that_it_waits_for(make_queue, caplog, begin_wait):
-    """S12.6."""
     queue = make_queue(work=succeed)
     await queue.enqueue(Work(), delay=3)
     await queue.start()
@@ -143,7 +140,6 @@ async def test_a_drain_with_a_horizon_names_the_task_that_it_waits_for(make_queu
 
 @pytest.mark.parametrize(("grace", "count"), [(5, 1), (None, 0)])
 async def test_a_stop_names_a_running_task_if_it_has_a_grace(make_queue, caplog, begin_wait, grace, count):
-    """S12.6."""
     queue = make_queue(work=hang)
     await queue.enqueue(Work())
     await queue.start()
@@ -156,7 +152,6 @@ async def test_a_stop_names_a_running_task_if_it_has_a_grace(make_queue, caplog,
 
 
 async def test_a_simulation_gets_no_warning(storage, caplog, begin_wait):
-    """S12.6."""
     with simulate():
         async with DurableQueue(storage, stop_grace=0) as queue:
             queue.register(Work, hang, timeout=60)
@@ -179,7 +174,6 @@ async def test_a_simulation_gets_no_warning(storage, caplog, begin_wait):
 async def test_a_run_at_from_the_real_clock_is_named_if_the_fake_one_has_no_start(
     storage, caplog, start, run_at, count
 ):
-    """S12.7."""
     async with DurableQueue(storage, clock=FakeQueueClock(start), start=False) as queue:
         queue.register(Work)
         await queue.enqueue(Work(), run_at=dt.datetime.fromisoformat(run_at))
@@ -190,7 +184,6 @@ async def test_a_run_at_from_the_real_clock_is_named_if_the_fake_one_has_no_star
 @freeze_time("2027-01-01", real_asyncio=True)
 @pytest.mark.parametrize("option", ["expires_at", "deadline", "until"])
 async def test_so_is_any_other_time_of_a_task(storage, caplog, option):
-    """S12.7."""
     time = {option: dt.datetime.fromisoformat("2027-01-01T03:00Z")}
 
     async def work(task, context):

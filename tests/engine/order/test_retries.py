@@ -302,7 +302,6 @@ async def test_a_new_task_with_the_key_of_a_deleted_parent_does_not_adopt_its_ch
 
 
 async def test_a_replay_warns_once_if_it_passes_a_failure_of_another_reason(outbox, caplog):
-    """S6.17."""
     outbox.failing = set("abc")
     broken = await outbox.queue.enqueue(outbox.send.bind("a"))
     first = await outbox.add("1", depends_on=[broken], on_dependency_failure=FAIL)
@@ -320,7 +319,7 @@ async def test_a_replay_warns_once_if_it_passes_a_failure_of_another_reason(outb
 
 
 async def test_a_replay_of_all_failures_of_a_group_does_not_warn(outbox, caplog):
-    """S6.17: a failure that was passed before does not count either."""
+    """A failure that was passed before does not count either."""
     await outbox.run(*"abcd", failing="acd")
     caplog.clear()
 

@@ -36,7 +36,7 @@ def test_equal_calls_run_once_and_arguments_keep_old_results():
 
 
 def test_a_run_with_an_old_result_names_what_it_could_not_compare():
-    """S29.7, S29.14: the warning names the cause, and comes in the very run that takes the old result."""
+    """S29.7: the warning names the cause, and comes in the very run that takes the old result."""
     assert play(35, Mix(runs=4)) >= {"named causes of wrong results"}
 
 

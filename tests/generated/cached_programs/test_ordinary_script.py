@@ -64,7 +64,7 @@ if __name__ == "__main__":
 
 
 def test_an_ordinary_script_writes_nothing(tmp_path, caplog):
-    """S29.11, S29.14, S29.15, S29.18: a client, a logger and settings cause no line and no warning.
+    """S29.11, S29.18: a client, a logger and settings cause no line and no warning.
 
     That holds for the first run, for one that has only hits, and for one with another question.
     """

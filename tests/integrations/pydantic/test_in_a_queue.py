@@ -69,7 +69,6 @@ def test_the_queue_never_imports_pydantic_first():
     [("role", None, 1), ("role", "ignore", 0), ("role", "allow", 0), ("title", None, 0)],
 )
 async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, key, extra, warnings):
-    """S22.17."""
 
     class User(BaseModel, extra=extra):
         name: str
@@ -93,7 +92,6 @@ async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, key, 
 
 
 async def test_a_model_that_ignores_extra_keys_still_warns_of_a_rename(caplog):
-    """S22.17."""
 
     class Item(BaseModel, extra="ignore"):
         count: int = 1

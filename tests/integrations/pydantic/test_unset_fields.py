@@ -305,7 +305,6 @@ async def test_a_generic_model_that_was_received_can_be_passed_on(queue):
 
 
 async def test_the_members_that_a_union_only_tries_give_no_warning(queue, caplog):
-    """S22.17."""
 
     class ByName(BaseModel):
         name: str = ""

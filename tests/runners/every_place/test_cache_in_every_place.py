@@ -110,7 +110,7 @@ def test_only_a_plain_return_is_remembered(program, ending, calls):
 
 
 def test_ordinary_code_gets_no_warning(program, caplog):
-    """S29.14, S29.15, S29.17: neither does a cached function that calls another one plainly."""
+    """S29.17: neither does a cached function that calls another one plainly."""
     for function, arguments in (cached.read, [program.source]), (cached.shout_twice, []):
         assert [program.run(function, *arguments).skipped for _ in range(2)] == [False, True]
 
@@ -206,7 +206,6 @@ def test_with_cache_by_a_call_that_returns_after_a_cancel_is_remembered(place, p
 
 
 def test_a_function_that_reads_its_metadata_is_warned_of(program, caplog):
-    """S29.15."""
     assert program.run(cached.for_tenant, metadata={"tenant": "a"}).result == "a"
 
     assert caplog.text.count("'for_tenant' reads the metadata of its task") == 1
@@ -224,7 +223,6 @@ def test_a_function_that_reads_its_dependencies_is_not_cached(program):
 
 
 def test_a_plain_call_in_an_uncached_task_is_warned_of(program, caplog):
-    """S29.15."""
     assert [program.run(cached.shout_plainly).result for _ in range(2)] == ["A", "A"]
 
     assert caplog.text.count("'shout_plainly' calls the cached function shout plainly") == 1
@@ -303,7 +301,6 @@ def test_hits_are_not_sent_to_the_cluster(program):
 
 @only_in("coroutine", "thread", "process")
 def test_an_uncached_task_that_edits_a_returned_file_is_named_once(program, tmp_path, caplog):
-    """S29.15."""
     for _ in range(2):
         file = program.bind(cached.download, tmp_path / "song").output
         assert_task(program.run(cached.use_file, file, "edit"), "completed")

@@ -98,7 +98,6 @@ def test_a_subclass_is_passed_on(place, run):
 
 
 def test_the_queue_logs_a_dropped_output(run, caplog):
-    """S22.17."""
     assert [run(functions.dropping.bind()).result for _ in range(2)] == [1, 1]
     assert caplog.text.count("'dropping' has a call of tests.runners.every_place.functions.leaf") == 1
 

@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, TaskAlreadyExistsError, TaskContext, task
-from durable_queue._engine.lifecycle import standstill
+from durable_queue._engine.advice import standstill
 from durable_queue.testing import FlakyStorage, run_until_idle, simulate
 from tests.engine.common import pass_turns
 from tests.testing.simulation import walk, workflow

@@ -16,8 +16,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
 
+from durable_queue._basics.facts import MAKERS, Facts, facts_at, facts_from, put_facts
 from durable_queue._util import envelope, json_text
-from durable_queue._util.facts import MAKERS, Facts, facts_at, facts_from, put_facts
 from durable_queue._util.json_text import OUTPUTS, JsonText
 from durable_queue.errors import PayloadError
 

@@ -1,4 +1,4 @@
-"""Warns of an enqueue that returns an id, although its call will not run as was asked (S2.13, S2.19, S2.21)."""
+"""Warns of an enqueue that returns an id, although its call will not run as was asked."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ else:
     from pathlib import Path
     from typing import IO, cast
 
-    from durable_queue._util.program_locks import new_lock
+    from durable_queue._engine.handlers.program_locks import new_lock
     from durable_queue._util.subprocesses import Popen, poll_uncounted
 
     logger = logging.getLogger("durable_queue")
