@@ -91,6 +91,13 @@ def test_every_clause_that_is_cited_stands_on_a_page():
     assert sorted(wrong) == []
 
 
+def test_the_promises_describe_no_warning():
+    """A warning belongs on its own page, which promises nothing. `warning` is also a field of the health."""
+    promises = (ROOT / "docs" / "maintainers" / "semantics.md").read_text("utf-8")
+
+    assert re.findall(r"(?i).{0,40}\bwarn(?!ing`|ings\.md).{0,40}", promises) == []
+
+
 def _order(clause: str) -> tuple[str, int, int]:
     section, number = clause[1:].split(".")
     return clause[0], int(section), int(number)

@@ -64,6 +64,23 @@ def test_the_map_names_modules_that_exist():
     assert [name for name in modules if find_spec(f"durable_queue.{name}") is None] == []
 
 
+@pytest.mark.parametrize(
+    ("page", "folders"),
+    [("design.md", ["durable_queue", "durable_queue/_engine", "tests"]), ("warnings.md", ["tests"])],
+)
+def test_the_tables_of_subjects_name_files_that_exist(page, folders):
+    rows = table(STATES.with_name(page), "subject")
+    paths = [
+        f"{folder}/{name}"
+        for row in rows
+        for folder, cell in zip(folders, row[-len(folders) :], strict=True)
+        for name in re.findall(r"`([\w/]+\.py)`", cell)
+    ]
+
+    assert len(paths) > 20
+    assert [path for path in paths if not (ROOT / path).is_file()] == []
+
+
 ROWS = table(DEPENDENCIES, "one dependency")
 
 
