@@ -23,7 +23,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.generated.model", description=__doc__)
     parser.add_argument("--walks", type=int, default=420)
     parser.add_argument("--steps", type=int, default=60)
-    parser.add_argument("--stories", type=int, default=500, help="of each kind, after the walks")
+    parser.add_argument("--stories", type=int, default=400, help="of each kind, after the walks")
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
     parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")

@@ -244,9 +244,7 @@ class Oracle:
         self._expired: list[str] = []
         self._after_expired: dict[str, tuple[datetime, timedelta]] = {}
         self._makes_up_from = timedelta(0)
-        self._passed_over: set[str] = set()
-        self._waiting_runs: set[str] = set()
-        self._waited_in_earlier_steps: set[str] = set()
+        self._waited: set[str] = set()
         self._starts: Sequence[str] = ()
 
     def saved(self) -> dict[str, Item]:
@@ -298,8 +296,8 @@ class Oracle:
 
     def enqueue(self, plan: Plan, *, elsewhere: bool) -> dict[str, str]:
         """S2.6, S22.9: return the ids of the tasks that were asked for."""
-        stands_for = self._store(plan, self.created_at(elsewhere=elsewhere), elsewhere=elsewhere)
-        return {name: stands_for[name] for name in plan.asked}
+        self._store(plan, self.created_at(elsewhere=elsewhere), elsewhere=elsewhere)
+        return {name: plan.ids[name] for name in plan.asked}
 
     def created_at(self, *, elsewhere: bool) -> datetime:
         """S1.9: return the time of creation for a call."""
@@ -308,8 +306,8 @@ class Oracle:
 
     def _store(
         self, plan: Plan, created: datetime, *, elsewhere: bool = False, by: Item | None = None
-    ) -> dict[str, str]:
-        """S2.4, S2.6, S23.5: refuse rings, then missing dependencies; store all; return the id for each name."""
+    ) -> None:
+        """S2.4, S2.6, S23.5: refuse rings, then missing dependencies; otherwise store all."""
         nodes, parents = _with_inheritance(plan, by, self._captured)
         held = by is not None and by.held
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
@@ -339,7 +337,7 @@ class Oracle:
                 due=None if node.delay is None else self.now + node.delay,
                 expires=None if node.expires_in is None else self.now + node.expires_in,
             )
-        if _has_ring({item.id: item.depends_on for item in new.values()}):
+        if _closes_ring({}, {item.id: item.depends_on for item in new.values()}):
             raise RefusedError("DependencyCycleError")
         self._give_turns(new, stands_for, {plan.ids[name] for name in plan.asked})
         for item in new.values():
@@ -376,7 +374,6 @@ class Oracle:
         for item in new.values():
             if item.status == "waiting" and (elsewhere or item.taken & idle):
                 self._revive_for(item)
-        return stands_for
 
     def _give_turns(
         self, new: Mapping[str, Item], stands_for: Mapping[str, str], asked: Collection[str]
@@ -391,14 +388,6 @@ class Oracle:
             return None, ()
 
         turns = {item.id: own_turn(item) for item in new.values()}
-        order: list[Item] = []
-
-        def visit(item: Item) -> None:
-            for one in item.depends_on:
-                if one in new:
-                    visit(new[one])
-            if all(item is not other for other in order):
-                order.append(item)
 
         def needs(item: Item, other: Item) -> bool:
             return item is other or any(needs(new[one], other) for one in item.needed if one in new)
@@ -432,10 +421,9 @@ class Oracle:
                     pass_down(root, item, at, after)
 
         first_users: dict[str, tuple[Item, tuple[str, ...]]] = {}
-        for one in sorted(new, key=lambda one: (turns[one][0] or self.now, bool(turns[one][1]))):
-            visit(new[one])
+        order = sorted(new.values(), key=lambda one: (turns[one.id][0] or self.now, bool(turns[one.id][1])))
         left = {item.id for item in new.values() if item.is_input}
-        for item in order:
+        for item in _dependencies_first(order):
             if not item.is_input:
                 pass_down(item, item, *turns[item.id])
 
@@ -572,7 +560,7 @@ class Oracle:
         return is_in_time
 
     def learn_starts(self, ids: Sequence[str]) -> None:
-        """Take the order of the latest starts. It decides only whether a run that has waited keeps its place."""
+        """Take the order of the latest starts. It decides only what the clauses leave open."""
         self._starts = ids
 
     def learn_causes(self, causes: Mapping[str, str | None]) -> None:
@@ -733,13 +721,8 @@ class Oracle:
             self._reopen_all(task_id, own, needed)
 
     def _reopen_all(self, task_id: str, ids: set[str], needed: set[str]) -> None:
-        """Reopen each after what it depends on, and refuse if a needed task is deleted."""
-        left = {item.id: item for item in (*self._in_order(needed), *self._in_order(ids - needed))}
-
-        def come_back(item: Item) -> None:
-            for other in item.depends_on:
-                if other in left:
-                    come_back(left.pop(other))
+        """Reopen what can be, and refuse if that is not the task itself, or if a needed task is deleted."""
+        for item in _dependencies_first([*self._in_order(needed), *self._in_order(ids - needed)]):
             obstacles = self._obstacles(item)
             if item.status in REOPENABLE and not obstacles:
                 self._reopen(item)
@@ -747,9 +730,6 @@ class Oracle:
                 item.id == task_id or (item.id in needed and obstacles - item.turn - self.items.keys())
             ):
                 raise RefusedError("TaskStateError")
-
-        while left:
-            come_back(left.pop(next(iter(left))))
 
     def _with_causes(self, item: Item) -> set[str]:
         blockers = [self.items[one] for one in self._blockers(item) - item.turn if one in self.items]
@@ -845,19 +825,10 @@ class Oracle:
         return sum(item.status not in REOPENABLE for item in members)
 
     def _reopen_if_possible(self, items: Iterable[Item]) -> None:
-        """Reopen each after what it depends on, unless it is blocked."""
-        left = {item.id: item for item in items}
-
-        def come_back(item: Item) -> None:
-            for other in item.depends_on:
-                if other in left:
-                    come_back(left.pop(other))
+        for item in _dependencies_first(items):
             if item.status in REOPENABLE and not self._obstacles(item):
                 with suppress(RefusedError):
                     self._reopen(item)
-
-        while left:
-            come_back(left.pop(next(iter(left))))
 
     def delete(self, task_id: str) -> None:
         """S6.4, S23.9."""
@@ -968,9 +939,9 @@ class Oracle:
             return
         if not self._keeps_children:
             raise RefusedError("NotImplementedError")
-        stands_for = self._store(plan, created, by=item)
+        self._store(plan, created, by=item)
         if plan.returned:
-            item.children, item.status, item.expires = _with_ids(plan.returned, stands_for), "waiting", None
+            item.children, item.status, item.expires = _with_ids(plan.returned, plan.ids), "waiting", None
         # S2.4: before the next outcome of the same write, which may take their outputs.
         while self._judge({item.id, *self.items.keys() - known}):
             pass
@@ -1072,9 +1043,6 @@ class Oracle:
                 expired tasks before that one only at a later claim (S10.5).
             went_ahead: the tasks that have started, if they may have passed a claim that failed three times (S10.5).
         """
-        self._passed_over.clear()
-        self._waited_in_earlier_steps |= self._waiting_runs
-        self._waiting_runs.clear()
         may_overlook = after_fault and not self._is_prompt
         overlooked = {item.id for item in self._overdue() if may_overlook and item.id not in noticed}
         active = [item for item in self.items.values() if item.is_active]
@@ -1220,24 +1188,19 @@ class Oracle:
             and self._is_within_limits(item.node)
             and self._end_of_pause(item.node) <= self.now
         ]
-        if self._keeps_children:
-            # S18.3: such a storage takes several claims in one write, which may not look again at a run that waits.
-            due_runs = [one for one in self.items.values() if one.every and (one.due or self.now) <= self.now]
-            self._waiting_runs |= {one.id for one in due_runs if self._lets_another_go_first(one)}
-            self._passed_over |= {one.id for one in ready if one.every and self._lets_another_go_first(one)}
+        due_runs = [one for one in self.items.values() if one.every and (one.due or self.now) <= self.now]
+        self._waited |= {one.id for one in due_runs if self._lets_another_go_first(one)}
         ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
-        next_start = self._next_start()
-        first = min(ready, key=lambda item: (item.id in self._passed_over - {next_start}, _rank(item)))
-        if after_fault and (rival := self._new_rival_of(first, ready)) and rival.id == next_start:
-            # S10.5: the refused write had given it a lower sequence, and that claim has kept its slot.
-            first = rival
-        self._passed_over = {
-            one
-            for one in self._passed_over
-            if one in self._waited_in_earlier_steps or _rank(self.items[one]) < _rank(first)
-        }
+        first, started = (
+            min(ready, key=_rank),
+            next((one for one in ready if one.id == self._next_start()), None),
+        )
+        if started and all(
+            self._may_pass(started, one, after_fault) for one in ready if _rank(one) < _rank(started)
+        ):
+            first = started
         if first in self._overdue():
             return self._expire([first])
         self._plan_next_run(first)
@@ -1257,13 +1220,13 @@ class Oracle:
         """Return the next task that the queue has started in this step, for the cases that no clause decides."""
         return next((one for one in self._starts if one not in self.running), None)
 
-    def _new_rival_of(self, first: Item, ready: Collection[Item]) -> Item | None:
-        """S3.1: return the consumer's best task, if it is new and has no fixed order with this one of another queue."""
-        own = min((item for item in ready if not item.is_from_elsewhere), key=_rank, default=None)
-        if own is None or not first.is_from_elsewhere or ("TaskEnqueued", own.id) not in self.events:
-            return None
-        is_tied = (own.node.priority or 0, own.place[0]) == (first.node.priority or 0, first.place[0])
-        return own if is_tied else None
+    def _may_pass(self, item: Item, better: Item, after_fault: bool) -> bool:
+        """Whether the clauses leave it open which of two ready tasks starts first."""
+        # S3.1, S10.5: a new task gets another sequence if its write is repeated, and its claim keeps the slot.
+        is_tied = (item.node.priority or 0, item.place[0]) == (better.node.priority or 0, better.place[0])
+        is_numbered_again = after_fault and ("TaskEnqueued", item.id) in self.events
+        # S18.3: a run that has waited may lose its place.
+        return better.id in self._waited or (is_tied and is_numbered_again and better.is_from_elsewhere)
 
     def _lets_another_go_first(self, item: Item) -> bool:
         """S4.10, S7.18, S18.3."""
@@ -1502,12 +1465,15 @@ def _is_last_run(item: Item, attempt: int) -> bool:
     return item.interruptions > 0 and (is_last_attempt or item.interruptions >= MOST_INTERRUPTIONS)
 
 
-def _has_ring(edges: Mapping[str, tuple[str, ...]]) -> bool:
-    left = dict(edges)
-    while free := [task_id for task_id, others in left.items() if left.keys().isdisjoint(others)]:
-        for task_id in free:
-            del left[task_id]
-    return bool(left)
+def _dependencies_first(items: Iterable[Item]) -> list[Item]:
+    """Return some tasks in their order, but each after those of them that it depends on."""
+    left = {item.id: item for item in items}
+
+    def take(item: Item) -> list[Item]:
+        before = [one for other in item.depends_on if other in left for one in take(left.pop(other))]
+        return [*before, item]
+
+    return [one for task_id in list(left) if task_id in left for one in take(left.pop(task_id))]
 
 
 def _closes_ring(items: Mapping[str, Item], added: Mapping[str, tuple[str, ...]]) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from hashlib import blake2b
@@ -83,11 +84,6 @@ class Node:
         """What its arguments have."""
         return f"{SECRET}{self.version or ''}"
 
-    @property
-    def idempotency_key(self) -> str | None:
-        """Every second numbered call has one."""
-        return f"call {self.version}" if self.version and self.version % 2 else None
-
     def __repr__(self) -> str:
         given = attrs.asdict(self, recurse=False, filter=lambda field, value: value != field.default)
         return f"Node({', '.join(f'{name}={value!r}' for name, value in given.items())})"
@@ -130,6 +126,11 @@ class Plan:
 def nested(values: Sequence[Any]) -> Any:
     """Return the argument or result that holds some values: one alone, or several at different depths."""
     return values[0] if len(values) == 1 else [*values[:1], {"others": list(values[1:])}]
+
+
+def secret_of(task: Any) -> str:
+    """Return the `Node.secret` that a record has in its payload."""
+    return "".join(re.findall(rf"{SECRET}\d*", task.payload_text))
 
 
 def _keyed_id(node: Node) -> str | None:

@@ -1,15 +1,12 @@
 """A whole queue on one kind of storage, with its own clock and handlers that end when they are told to."""
 
 import asyncio
-import re
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     AsyncExitStack,
     contextmanager,
-    nullcontext,
 )
 from contextvars import ContextVar
 from datetime import datetime, timedelta
@@ -38,7 +35,7 @@ from durable_queue.testing import WRITES, CollectedEvents, FlakyStorage, collect
 from tests.engine.common import settle
 from tests.generated.model.changing import ChangingOracle
 from tests.generated.model.oracle import POSTPONEMENT, RATE, RATE_SPAN, Item, RefusedError
-from tests.generated.model.plans import CAPTURED, FUNCTIONS, PAUSES, SECRET, Plan
+from tests.generated.model.plans import CAPTURED, FUNCTIONS, PAUSES, SECRET, Plan, secret_of
 from tests.generated.model.secrecy import Secrecy
 from tests.generated.model.tasks import CLASSES, Foreign, Tasks
 from tests.helpers.support import Anything, Other, Work
@@ -648,9 +645,8 @@ class Side:
             "enclosed": _enclosed.get(),
         }
         try:
-            with self._watching(context, secret):
-                while callable(order := await orders.get()):
-                    await order(context)
+            while callable(order := await orders.get()):
+                await order(context)
         finally:
             self._at_work.pop(context.task_id, None)
         how, plan = order
@@ -666,9 +662,6 @@ class Side:
         if how == "postpone":
             context.postpone(delay=POSTPONEMENT)
         return f"{SECRET} of {context.task_id} in attempt {context.attempt}" if outputs is None else outputs
-
-    def _watching(self, context: TaskContext, secret: str) -> AbstractContextManager[None]:
-        return nullcontext()
 
     def fail_next(self, fault: Fault | None) -> None:
         if fault is not None:
@@ -747,7 +740,7 @@ def _view_of_record(task: StoredTask, expected: dict[str, View]) -> View:
         "schedule": task.schedule and (task.schedule.name, task.schedule.every),
         "result": task.result,
         "metadata": task.metadata,
-        "secret in the payload": "".join(re.findall(rf"{SECRET}\d*", task.payload_text)),
+        "secret in the payload": secret_of(task),
         "secret in the error": task.last_failure is not None and SECRET in task.last_failure.error,
         "reason": _reason(task),
         # One of several that ended together is named.

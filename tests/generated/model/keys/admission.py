@@ -16,7 +16,7 @@ from tests.generated.model.keys.step import (
     last_of,
     own_parts,
 )
-from tests.generated.model.plans import STORED_TYPES, Node
+from tests.generated.model.plans import STORED_TYPES, Node, secret_of
 
 
 def judge(step: Step) -> None:
@@ -24,6 +24,10 @@ def judge(step: Step) -> None:
     for task in step.after.values():
         if task.deduplication_key and is_active(task) and not is_active(step.before.get(task.id)):
             _joins_behind_a_holder(step, task)
+        if (old := step.before.get(task.id)) and old.started_at:
+            assert secret_of(task) == secret_of(old), (
+                f"{task.id} has started, and gets other arguments (S2.17)"
+            )
     # Of several handlers that end together, no promise says which one finds the keys free.
     if len(step.acts) == 1:
         [(act, answer)] = step.acts
@@ -117,7 +121,10 @@ def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) 
     if answer == "TaskStateError":
         return
     task, old = step.after[answer], step.before.get(answer)
-    assert (task.name, task.priority) == (node.name, node.priority or 0), f"{answer} lacks the new options"
+    options = (secret_of(task), task.name, task.priority, task.retry_policy.max_attempts)
+    assert options == (node.secret, node.name, node.priority or 0, node.most), (
+        f"{answer} has the options {options}"
+    )
     if old:
         kept = [(one.group, one.created_at, one.sequence, one.depends_on) for one in (old, task)]
         assert kept[0] == kept[1], f"{answer} has lost its group, its place or its dependencies"

@@ -1,16 +1,14 @@
 """A side whose tasks may have deduplication keys."""
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any
 
 from durable_queue import DurableQueue, StoredTask, TaskContext
 from tests.generated.model.keys import admission
-from tests.generated.model.keys.latest import Witness
 from tests.generated.model.keys.order import OrderLaws
-from tests.generated.model.keys.step import Act, Enqueued, Replaced, Step, is_active
-from tests.generated.model.plans import Plan
+from tests.generated.model.keys.step import Act, Enqueued, Step, is_active
+from tests.generated.model.plans import Plan, secret_of
 from tests.generated.model.sides import Side, Way
 from tests.generated.model.stories import HOUR
 
@@ -20,7 +18,9 @@ class KeyedSide(Side):
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
-        self._witness, self._order = Witness(), OrderLaws()
+        self._order = OrderLaws()
+        self._keys_at_work: list[str | None] = []
+        self._overlaps: list[str] = []
         self._acts: list[tuple[Act, Any]] = []
         self._with_steps: set[str] = set()
 
@@ -35,8 +35,6 @@ class KeyedSide(Side):
     ) -> None:
         answer = await self._ask(ask, way=way, **how)
         assert answer != "StorageError" or self._has_failed, "a call fails although the storage works"
-        if isinstance(act, Replaced):
-            self._witness.hear(act.node.deduplication_key, act.node.secret, answer)
         if act is not None:
             self._acts.append((act, answer))
 
@@ -61,7 +59,11 @@ class KeyedSide(Side):
             is_complete=self.is_complete,
         )
         self._acts = []
-        self._witness.judge(self.records)
+        assert not self._overlaps, f"two functions of one key overlap: {self._overlaps}"
+        for task_id in self.running:
+            assert self._given[task_id]["secret"] == secret_of(step.after[task_id]), (
+                f"{task_id} has old arguments"
+            )
         admission.judge(step)
         self._order.judge(step)
         started = [
@@ -69,7 +71,12 @@ class KeyedSide(Side):
         ]
         self._with_steps = {task.id for task in started if await self.storage.get_step_names(task)}
 
-    @contextmanager
-    def _watching(self, context: TaskContext, secret: str) -> Iterator[None]:
-        with self._witness.watching(context.task_id, context.deduplication_key, secret):
-            yield
+    async def _work(self, argument: object, context: TaskContext, secret: str) -> object:
+        """S2.22. An error that was raised here would only fail the task, so an overlap is judged later."""
+        if context.deduplication_key and context.deduplication_key in self._keys_at_work:
+            self._overlaps.append(context.task_id)
+        self._keys_at_work.append(context.deduplication_key)
+        try:
+            return await super()._work(argument, context, secret)
+        finally:
+            self._keys_at_work.remove(context.deduplication_key)

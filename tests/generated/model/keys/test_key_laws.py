@@ -97,7 +97,7 @@ MISTAKES = {
         ("outdated._outdated_of", lambda calls: [(min(calls).id, max(calls).id)]),
         [REPLACE, RAISE, Event("retry group")],
     ),
-    "t0 has run, and is said to have new arguments": (
+    "t0 has started, and gets other arguments": (
         ("transitions.was_claimed", Mock(return_value=False)),
         [REPLACE, REPLACE],
     ),
