@@ -9,11 +9,11 @@ from functools import cached_property
 from types import MethodType
 from typing import Any, Generic, NoReturn, TypeVar, Unpack, cast
 
-from durable_queue._basics.placeholders import Placeholder
 from durable_queue._basics.running import current_backend
 from durable_queue._options.enqueue import EnqueueOptions, known_options, merged_options
 from durable_queue._util.frames import without_our_frames
 from durable_queue._util.json_text import SCALARS, PlainString
+from durable_queue._util.placeholders import Placeholder
 from durable_queue._util.signatures import (
     BY_POSITION,
     CallForm,

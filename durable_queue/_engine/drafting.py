@@ -16,7 +16,6 @@ from typing import Any
 import attrs
 
 from durable_queue._basics.facts import facts_text
-from durable_queue._basics.placeholders import placeholders_in
 from durable_queue._core.admission import Draft
 from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
 from durable_queue._core.transitions import changed
@@ -31,6 +30,7 @@ from durable_queue._engine.simulation import Pacer, random_source, simulation_of
 from durable_queue._engine.templating import Template, has_outputs
 from durable_queue._options.enqueue import fields_of, merged_options
 from durable_queue._util.checks import AUTOMATIC, check_name
+from durable_queue._util.placeholders import placeholders_in
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import QueueClock, is_past_only_by_default
 from durable_queue.errors import PayloadError

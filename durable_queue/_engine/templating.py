@@ -12,13 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from durable_queue._basics.facts import MAKERS, Facts, facts_text, put_facts
-from durable_queue._basics.placeholders import placeholders_in
 from durable_queue._basics.templates import template_of
 from durable_queue._engine import notices
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util import json_text
 from durable_queue._util.json_text import SCALARS, JsonText
+from durable_queue._util.placeholders import placeholders_in
 from durable_queue._util.signatures import BY_NAME, BY_POSITION
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.errors import PayloadError

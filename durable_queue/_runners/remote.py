@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import cattrs
 
-from durable_queue._basics.placeholders import placeholders_in
 from durable_queue._core.failures import trace_of
 from durable_queue._engine.attempts.places import place_of
 from durable_queue._engine.attempts.returns import last_unused
@@ -39,6 +38,7 @@ from durable_queue._util import json_text
 from durable_queue._util.error_json import error_from_json, error_to_json, text_of
 from durable_queue._util.fork import Process
 from durable_queue._util.greenlets import separate_greenlets
+from durable_queue._util.placeholders import placeholders_in
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import SystemQueueClock
 from durable_queue.effects import usual_converter

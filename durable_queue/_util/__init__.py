@@ -2,6 +2,6 @@
 
 `json_text` and `envelope` define stored formats.
 
-Three modules know of tasks. `batched` and `signatures` stay here because pickles and digests of earlier releases can
-have their names. `option_homes` words an error of `checks`.
+Four modules know of tasks. `batched`, `placeholders` and `signatures` stay here because pickles and digests of earlier
+releases can have their names. `option_homes` words an error of `checks`.
 """

@@ -8,9 +8,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any, cast
 
-from durable_queue._basics.placeholders import placeholders_in
 from durable_queue._engine.methods.register import functions_of
 from durable_queue._engine.registry.registry import Registry
+from durable_queue._util.placeholders import placeholders_in
 from durable_queue.blocking import BlockingQueue
 from durable_queue.calls import Call, Declaration, MethodDeclaration, Output, source_of
 from durable_queue.capabilities import Capability

@@ -15,10 +15,10 @@ from cattrs.errors import (
 )
 
 from durable_queue._basics.facts import Facts
-from durable_queue._basics.placeholders import placeholders_in
 from durable_queue._util import json_text
 from durable_queue._util.checks import check_name
 from durable_queue._util.json_text import JsonText, Unordered
+from durable_queue._util.placeholders import placeholders_in
 from durable_queue._util.tables import is_numpy_scalar, way_out
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._annotations import has_fields, origin_of, type_name, type_names

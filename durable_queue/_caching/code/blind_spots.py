@@ -83,7 +83,7 @@ def is_read(part: Part, reach: Reach) -> bool:
 def _has_opaque_data(part: Part, parts: Parts) -> bool:
     value = part.variable.value
     is_descriptor = part.kind is Kind.MEMBER and inherited(type(value), "__get__") is not None
-    if is_descriptor or _is_client(value):
+    if is_descriptor or _can_be_closed(value):
         return False
     opaque = (one for one in part.objects if parts.describer.is_opaque(one))
     return any(not (_is_client_or_logger(one) or _belongs_to_parser(one, part)) for one in opaque)
@@ -101,12 +101,15 @@ def _is_client_or_logger(value: object) -> bool:
     """Whether an object is a logger, a client or the like, on whose contents no result should depend."""
     if is_a(value, (logging.Logger, logging.LoggerAdapter)) or _is_state_of_standard_library(value):
         return True
+    # This is the usual place for one client in each thread. A subclass is more likely to hold settings.
+    if type(value) is threading.local:
+        return True
     level = [value]
     for _ in range(_LEVELS):
-        if any(map(_is_client, level)):
+        if any(map(_can_be_closed, level)):
             return True
         level = list(islice((held for one in level for held in _held_by(one)), _MOST_HELD))
-    return any(map(_is_client, level))
+    return any(map(_can_be_closed, level))
 
 
 def _is_state_of_standard_library(value: object) -> bool:
@@ -117,10 +120,7 @@ def _is_state_of_standard_library(value: object) -> bool:
     )
 
 
-def _is_client(value: object) -> bool:
-    """Whether an object can be closed, or is the usual place for one client in each thread."""
-    if is_a(value, threading.local):
-        return True
+def _can_be_closed(value: object) -> bool:
     # Up to Python 3.12, a `Path` has `__exit__`.
     return not is_a(value, PurePath) and any(inherited(type(value), name) is not None for name in _CLOSING)
 

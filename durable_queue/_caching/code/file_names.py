@@ -25,6 +25,8 @@ _MOST_TEXTS = 200
 _LEVELS = 3
 """How many folder names may follow each other."""
 
+_LISTINGS = frozenset({"glob", "iglob", "iterdir", "listdir", "rglob", "scandir", "walk"})
+
 _NAME = re.compile(r"(?=.*\w).{1,255}|\.\.")
 _FILE_NAME = re.compile(r".*\w(\.[A-Za-z]\w{0,7}|/[\w-]+)")
 """Has a suffix or a folder. Each call looks for these files in each folder, so a sentence with a dot must not fit."""
@@ -65,7 +67,7 @@ def file_names_in(variables: Iterable[Part], reach: Reach) -> tuple[dict[str, st
 
 
 def _only_compared(reach: Reach) -> tuple[set[str], set[str]]:
-    """Return the constant strings and the names of variables that some code only compares, and so never opens."""
+    """Return the constant strings and the names of variables that some code only compares."""
     texts: dict[str, bool] = {}
     names: dict[str, bool] = {}
     for code in (inner for function in reach.functions for inner in nested_in(function.__code__)):
@@ -75,6 +77,9 @@ def _only_compared(reach: Reach) -> tuple[set[str], set[str]]:
             for value in one.argval if type(one.argval) is tuple else (one.argval,):
                 if type(value) is str and one.opname.startswith("LOAD_"):
                     is_compared[value] = is_compared.get(value, True) and _is_compared(instructions, index)
+    # Code that lists a folder may compare a name in order to find the file that it then reads.
+    if not _LISTINGS.isdisjoint(names):
+        return set(), set()
     return set(filter(texts.get, texts)), set(filter(names.get, names))
 
 
