@@ -206,7 +206,7 @@ def failed_call(number, key):
 @pytest.mark.medium
 @pytest.mark.parametrize("at_once", [1, 400])
 async def test_many_retries_by_id_share_a_search_and_still_warn(make_queue, storage, caplog, at_once):
-    """Only the last of them is outdated."""
+    """Of the retried tasks, only the last is outdated."""
     await storage.apply([Save(failed_call(n, min(n, 399))) for n in range(401)])
     queue = make_queue()
 
@@ -235,3 +235,28 @@ async def test_the_work_of_a_retry_grows_linearly(make_queue, storage, retry, ca
         await queue.purge(statuses=[TaskStatus.FAILED, TaskStatus.CANCELLED])
 
     assert costs[1] < 5.5 * costs[0]
+
+
+async def retry_cancelled(queue):
+    [newest] = await queue.get_tasks(newest_first=True, limit=1)
+    return await change_many(queue, Change("retry"), Selection(TaskStatus.CANCELLED), newest)
+
+
+@atomic_only
+@pytest.mark.parametrize("retry", [retry_group, retry_cancelled])
+async def test_an_input_that_is_resumed_brings_no_outdated_call_back(notes, retry):
+    """S6.16, S23.14: the input was cancelled with its user, and depends on that call."""
+    queue, upload = notes.queue, notes.functions["upload"]
+    old = await queue.enqueue(upload.bind("old"), deduplication_key="note", replace=True, delay=60)
+    comment = upload.bind("comment").options(depends_on=[old])
+    user = await queue.enqueue(upload.bind("mail", comment.output), group="notes")
+    await queue.cancel(user)
+    await queue.reschedule(old, delay=0)
+    await queue.drain()
+    notes.is_online = True
+    await notes.save("new")
+
+    await notes.go_online(retry)
+
+    assert notes.uploaded == ["new"]
+    assert await statuses(queue, [old, user]) == ["failed", "cancelled"]
