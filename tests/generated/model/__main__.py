@@ -23,7 +23,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.generated.model", description=__doc__)
     parser.add_argument("--walks", type=int, default=420)
     parser.add_argument("--steps", type=int, default=60)
-    parser.add_argument("--stories", type=int, default=400, help="of each kind, after the walks")
+    parser.add_argument("--stories", type=int, default=400, help="of each kind, before the walks")
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
     parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")
@@ -36,6 +36,10 @@ def main() -> None:
             from tests.storage.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
 
             database = partial(postgres_schema, stack.enter_context(Server()))
+        numbers = range(options.seed, options.seed + options.stories)
+        for keys, kinds in STORIES.items():
+            for draw in kinds:
+                tell_stories(numbers, database, draw, keys=keys)
         if options.walks:
             go(
                 walks=options.walks,
@@ -44,10 +48,6 @@ def main() -> None:
                 shrink=not options.no_shrink,
                 database=database,
             )
-        numbers = range(options.seed, options.seed + options.stories)
-        for keys, kinds in STORIES.items():
-            for draw in kinds:
-                tell_stories(numbers, database, draw, keys=keys)
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
         f"and {options.stories} stories of each kind: all as the clauses say"

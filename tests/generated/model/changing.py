@@ -1,7 +1,5 @@
 """What the clauses say about changing work that waits: `reschedule`, and errors that close a gate."""
 
-from __future__ import annotations
-
 from datetime import datetime
 
 import attrs

@@ -311,13 +311,14 @@ class Oracle:
         nodes, parents = _with_inheritance(plan, by, self._captured)
         held = by is not None and by.held
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
-        stands_for, names = self._fold(plan, first)
-        idle = {one for one in stands_for.values() if one in self.items and self.items[one].is_set_aside}
+        ids, new_names = self._reached(plan, first)
+        returned = tuple(ids[use.task] for use in plan.returned)
+        idle = {one for one in ids.values() if one in self.items and self.items[one].is_set_aside}
         new: dict[str, Item] = {}
-        for name in names:
-            node, task_id = nodes[name], plan.ids[name]
-            inputs = _with_ids(node.inputs, stands_for)
-            named = [stands_for.get(other, other) for other in node.depends_on]
+        for name in new_names:
+            node, task_id = nodes[name], ids[name]
+            inputs = _with_ids(node.inputs, ids)
+            named = [ids.get(other, other) for other in node.depends_on]
             dependencies = tuple(dict.fromkeys([*named, *(use.task for use in inputs)]))
             new[task_id] = Item(
                 id=task_id,
@@ -339,52 +340,41 @@ class Oracle:
             )
         if _closes_ring({}, {item.id: item.depends_on for item in new.values()}):
             raise RefusedError("DependencyCycleError")
-        self._give_turns(new, stands_for, {plan.ids[name] for name in plan.asked})
+        self._give_turns(new, ids, {plan.ids[name] for name in plan.asked})
         for item in new.values():
             item.status = "waiting" if item.depends_on else "pending"
         everything = self.items | new
         if any(other not in everything for item in new.values() for other in item.depends_on):
             raise RefusedError("TaskNotFoundError")
-        added = {item.id: item.depends_on for item in new.values()}
-        if by is not None:
-            added[by.id] = tuple(stands_for[use.task] for use in plan.returned)
+        added = {item.id: item.depends_on for item in new.values()} | ({by.id: returned} if by else {})
         if _closes_ring(everything, added):
             raise RefusedError("DependencyCycleError")
         self.items |= new
         self.events += [("TaskEnqueued", task_id) for task_id in new]
         if held:
             by.held_spawns |= {plan.ids[name] for name in plan.asked} & new.keys()
-        taken = {one for item in new.values() for one in item.taken} | {
-            stands_for[use.task] for use in plan.returned
-        }
+        taken = set(returned).union(*(item.taken for item in new.values()))
         if idle or elsewhere:
             self._left_to_consumer = {one for one in idle & taken if self.items[one].can_resume}
             while self._judge(new):
                 pass
             self._left_to_consumer = set()
         if not elsewhere:
-            self._revive(
-                [one for one in dict.fromkeys(stands_for[use.task] for use in plan.returned) if one in idle],
-                held=held,
-            )
-            for node in (nodes[name] for name in plan.asked if stands_for[name] in idle):
-                others = {stands_for.get(one, one) for one in node.depends_on}
+            self._revive([one for one in dict.fromkeys(returned) if one in idle], held=held)
+            for node in (nodes[name] for name in plan.asked if ids[name] in idle):
+                others = {ids.get(one, one) for one in node.depends_on}
                 at = node.delay and self.now + node.delay
-                self._revive_after([stands_for[node.name]], at, others, others, node.policy, held=held)
+                self._revive_after([ids[node.name]], at, others, others, node.policy, held=held)
         for item in new.values():
             if item.status == "waiting" and (elsewhere or item.taken & idle):
                 self._revive_for(item)
 
-    def _give_turns(
-        self, new: Mapping[str, Item], stands_for: Mapping[str, str], asked: Collection[str]
-    ) -> None:
+    def _give_turns(self, new: Mapping[str, Item], ids: Mapping[str, str], asked: Collection[str]) -> None:
         """S23.13: each input waits for the turn of its first user."""
 
         def own_turn(item: Item) -> tuple[datetime | None, tuple[str, ...]]:
             if item.id in asked and item.node.is_turn_beside and item.inputs:
-                return item.due, tuple(
-                    dict.fromkeys(stands_for.get(one, one) for one in item.node.depends_on)
-                )
+                return item.due, tuple(dict.fromkeys(ids.get(one, one) for one in item.node.depends_on))
             return None, ()
 
         turns = {item.id: own_turn(item) for item in new.values()}
@@ -484,7 +474,7 @@ class Oracle:
                 item.due = at and min(at, item.due)
         return list(resumed.values())
 
-    def _fold(self, plan: Plan, first: list[str]) -> tuple[dict[str, str], list[str]]:
+    def _reached(self, plan: Plan, first: list[str]) -> tuple[dict[str, str], list[str]]:
         """S22.6: return the id for each name that is reached, and the names of the tasks that are new."""
         names, new = list(first), {}
         for name in names:
@@ -745,9 +735,8 @@ class Oracle:
         return self._blockers(item) - {one.id for one in self._resumable(item)}
 
     def _with_resumable(self, item: Item) -> set[str]:
-        return {item.id}.union(
-            *(self._with_resumable(one) for one in self._resumable(item) if not one.is_active)
-        )
+        cancelled = [one for one in self._resumable(item) if not one.is_active]
+        return {item.id}.union(*map(self._with_resumable, cancelled))
 
     def _resume(self, stopped: Sequence[Item], *, with_causes: bool = True) -> None:
         """S23.14."""
@@ -1170,9 +1159,7 @@ class Oracle:
         """S4.3, S6.7, S22.10, S23.9."""
         must_exist = item.outputs if item.has_started else item.outputs | item.needed
         ended = {one for one in item.needed if self._state(one) in REOPENABLE}
-        ended |= {
-            one for one in item.outputs if self._state(one) == "cancelled" and self.items[one].can_resume
-        }
+        ended |= {one.id for one in self._resumable(item) if self._state(one.id) == "cancelled"}
         return ended | (must_exist - self.items.keys())
 
     def _claim(self, without: Collection[str], *, after_fault: bool) -> bool:
@@ -1434,8 +1421,8 @@ def _with_inheritance(
     return nodes, parents
 
 
-def _with_ids(uses: Sequence[Use], stands_for: Mapping[str, str]) -> tuple[Use, ...]:
-    return tuple(Use(stands_for[use.task], use.has_default) for use in uses)
+def _with_ids(uses: Sequence[Use], ids: Mapping[str, str]) -> tuple[Use, ...]:
+    return tuple(Use(ids[use.task], use.has_default) for use in uses)
 
 
 def _without_default(uses: Sequence[Use]) -> set[str]:

@@ -84,6 +84,11 @@ class Node:
         """What its arguments have."""
         return f"{SECRET}{self.version or ''}"
 
+    @property
+    def idempotency_key(self) -> str | None:
+        """Every second numbered call has one."""
+        return f"call {self.version}" if self.version and self.version % 2 else None
+
     def __repr__(self) -> str:
         given = attrs.asdict(self, recurse=False, filter=lambda field, value: value != field.default)
         return f"Node({', '.join(f'{name}={value!r}' for name, value in given.items())})"

@@ -298,7 +298,7 @@ class Side:
 
     async def fail_restart(self) -> None:
         """S13.21: have the queue pass over every second task that has not started, until it has stopped."""
-        unstarted = [one.id for one in self.oracle.items.values() if not (one.has_started or one.is_run)]
+        unstarted = [task.id for task in self.records if not (task.started_at or task.group == "#schedules")]
         self.oracle.left_to_successor = set(sorted(unstarted)[::2])
         engine_of(self.queue).consumer.worker.claimer.set_guard(Outdated(self.oracle.left_to_successor))
 

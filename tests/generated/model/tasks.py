@@ -115,6 +115,7 @@ class Tasks:
             "key": node.key,
             "deduplication_key": node.deduplication_key,
             "deduplicate_running": node.deduplicate_running,
+            "idempotency_key": node.idempotency_key,
             "group": node.group,
             "metadata": node.metadata if self._with_metadata else None,
             "delay": node.delay,

@@ -6,7 +6,6 @@ from functools import partial
 import attrs
 import pytest
 
-from tests.generated.model import cases
 from tests.generated.model.changes import Move, story_of_changes
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.pauses import story_of_pauses
@@ -32,11 +31,24 @@ def test_trees_live_as_the_clauses_say():
     tell_stories(range(1, 31))
 
 
-def test_tasks_move_as_the_clauses_say():
-    """S6.12, S6.13, S6.14: in each case that `cases` lists."""
-    reached = tell_stories(range(1, 21), draw=story_of_changes)
+@pytest.mark.parametrize(("keys", "kind", "more"), [(False, "move", "planned"), (True, "call", "parked")])
+def test_the_latest_call_wins_and_tasks_move_in_each_state(keys, kind, more):
+    """S2.16, S2.17, S2.20, S6.12, S6.13, S6.14."""
+    states = [
+        "pending",
+        "waiting",
+        "running",
+        "retryScheduled",
+        "requested",
+        "parent",
+        "requeued",
+        "handed off",
+        more,
+    ]
 
-    assert [case for case in cases.ALL if not reached[case]] == []
+    reached = tell_stories(range(1, 21), draw=story_of_changes, keys=keys)
+
+    assert {f"{kind}: {state}" for state in states} - reached == set()
 
 
 def test_no_task_starts_during_a_pause_of_its_type_or_key():

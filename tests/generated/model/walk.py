@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import sys
 import traceback
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, nullcontext
 from datetime import datetime, timedelta
@@ -37,7 +36,7 @@ from durable_queue import (
     StoredTask,
     TaskStatus,
 )
-from tests.generated.model import asking, cases
+from tests.generated.model import asking
 from tests.generated.model.changes import BETWEEN, Call, Move, story_of_changes
 from tests.generated.model.changing import ChangingOracle
 from tests.generated.model.databases import Database, sqlite_file
@@ -126,7 +125,8 @@ class QueueWalk(RuleBasedStateMachine):
         self._runner = asyncio.Runner(loop_factory=SettlingLoop)
         self._stores = ExitStack()
         self._numbers, self._values, self._versions = count(), count(), count(1)
-        self.cases = cases.Cases()
+        self.reached: set[str] = set()
+        """The states of the tasks that calls and moves have met. A walk proves nothing about a state that it misses."""
         self._is_checked = self._has_keys = False
         self.sides: dict[str, Side] = {}
 
@@ -342,15 +342,16 @@ class QueueWalk(RuleBasedStateMachine):
         }[remedy]()
 
     def _change(self, change: Call | Move, which: int, way: Way, *, is_stopped: bool = False) -> None:
-        # Without a mailbox, a call from elsewhere is made through the consumer.
-        counted = None if way == ELSEWHERE and len(self.sides) == 1 else way
-        counted = cases.STOPPED if is_stopped else counted
-        memory = self.sides["memory"]
         if isinstance(change, Move):
             task_id, extra_id = self._pick(which, asking.SUITS[change.target]), f"{next(self._numbers):08}"
-            with self.cases.of_move(memory.oracle, task_id, change, counted):
-                self._each(lambda side: asking.reschedule(side, task_id, change, extra_id, way))
+            self.reached |= {
+                f"move: {_state_of(task)}" for task in self._tasks.values() if task.id == task_id
+            }
+            self._each(lambda side: asking.reschedule(side, task_id, change, extra_id, way))
             return
+        key = change.replace and change.node.deduplication_key
+        holders = [task for task in self._tasks.values() if task.deduplication_key == key and is_active(task)]
+        self.reached |= {f"call: {_state_of(task)}" for task in holders}
         version = next(self._versions)
         node = attrs.evolve(change.node, name=f"call {version}", version=version)
         plan = self._plan([node], [node.name])
@@ -385,12 +386,12 @@ class QueueWalk(RuleBasedStateMachine):
         """Take away all that keeps tasks from running, and see each one end."""
         memory = self.sides["memory"]
         self._in_turn(*(partial(self.unschedule, name=name, way=None) for name in SCHEDULES))
-        if not memory.gate.is_open:
-            self._in_turn(self.open_or_close_the_gate)
+        self._in_turn(partial(self._set_gates, is_open=True))
         if memory.oracle.is_paused:
             self._in_turn(self.pause_or_resume)
         for _ in range(ROUNDS):
-            if not (active := list(filter(is_active, memory.records))):
+            active = [task for side in self.sides.values() for task in side.records if is_active(task)]
+            if not active:
                 return
             if held := [task.id for task in active if task.held]:
                 self._release(held[0], None, None)
@@ -662,7 +663,8 @@ class QueueWalk(RuleBasedStateMachine):
             **{key: wanted[key] for key in ("type", "lane", "expires_in", "most", "wait")},
         )
         task_id = f"t{next(self._numbers)}"
-        if holds and (run := next((one for one in self._tasks.values() if _is_planned(one, name)), None)):
+        runs = [task for task in self._tasks.values() if task.schedule and task.schedule.name == name]
+        if holds and (run := next(iter(runs), None)):
             self._call(lambda queue: queue.hold(run.id), lambda oracle: oracle.hold(run.id, None))
             self.everything_is_as_it_must_be()
 
@@ -700,10 +702,12 @@ class QueueWalk(RuleBasedStateMachine):
     @rule()
     def open_or_close_the_gate(self) -> None:
         """S14.5."""
+        self._set_gates(is_open=not self.sides["memory"].gate.is_open)
 
+    def _set_gates(self, *, is_open: bool) -> None:
         async def turn(side: Side) -> None:
-            side.oracle.is_gate_open = not side.gate.is_open
-            (side.gate.open if side.oracle.is_gate_open else side.gate.close)()
+            side.oracle.is_gate_open = is_open
+            (side.gate.open if is_open else side.gate.close)()
 
         self._each(turn)
 
@@ -1016,17 +1020,13 @@ def tell_stories(
     *,
     keys: bool = False,
     shrink: bool = True,
-) -> Counter[str]:
-    """Play long stories; raise with the first that goes wrong, or with what is essential of it.
-
-    Returns:
-        How often they have reached each of the `cases`.
-    """
-    reached: Counter[str] = Counter()
+) -> set[str]:
+    """Play long stories, and return all that they have `reached`. Raise with the first that goes wrong, shortened."""
+    reached: set[str] = set()
 
     def error_of(events: Sequence[Event], options: dict[str, Any]) -> Exception | None:
         try:
-            reached.update(tell(events, database, **options).cases.reached)
+            reached.update(tell(events, database, **options).reached)
         except Exception as error:  # noqa: BLE001 - raised below
             return error
         return None
@@ -1051,8 +1051,17 @@ def tell_stories(
     return reached
 
 
-def _is_planned(task: StoredTask, name: str) -> bool:
-    return task.schedule is not None and task.schedule.name == name
+def _state_of(task: StoredTask) -> str:
+    special = {
+        "ended": not is_active(task),
+        "planned": task.schedule,
+        task.hold_reason: task.held,
+        "parent": task.children,
+        "stopping": task.cancel_requested,
+        "handed off": task.status is TaskStatus.RUNNING and task.hand_off_reference,
+        "requeued": task.status is TaskStatus.PENDING and task.started_at,
+    }
+    return next((state for state, applies in special.items() if applies), task.status.value)
 
 
 def _is_still_plain(side: Side) -> bool:

@@ -1,6 +1,6 @@
 """The laws that say which call is stored, dropped or refused, and which task is reopened. Each judges one step."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from durable_queue import StoredTask, TaskStatus
@@ -16,7 +16,7 @@ from tests.generated.model.keys.step import (
     last_of,
     own_parts,
 )
-from tests.generated.model.plans import STORED_TYPES, Node, secret_of
+from tests.generated.model.plans import STORED_TYPES, Node, Plan, secret_of
 
 
 def judge(step: Step) -> None:
@@ -31,7 +31,9 @@ def judge(step: Step) -> None:
     # Of several handlers that end together, no promise says which one finds the keys free.
     if len(step.acts) == 1:
         [(act, answer)] = step.acts
-        if isinstance(act, Enqueued) and _is_accepted(step, act, answer):
+        if isinstance(act, Enqueued) and str(answer).endswith("Error"):
+            assert answer in _possible_refusals(step, act.plan), f"an enqueue is refused with {answer}"
+        elif isinstance(act, Enqueued) and (act.by is None or _has_gone_on(step, act.by)):
             _is_dropped_only_for_a_holder_that_works(step, act, answer)
         elif isinstance(act, Replaced) and answer not in ("StorageError", "NotImplementedError"):
             _replaces_only_what_has_not_started(step, act, answer)
@@ -45,6 +47,7 @@ def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
     """S2.10, S6.3, S23.6: a new or reopened task takes a key that others hold only as a successor."""
     key, old = task.deduplication_key, step.before.get(task.id)
     others = [one for one in step.holders(key, step.after) if one.id != task.id]
+    # `kept` have held the key all along, and `fellows` have joined in this very step.
     kept = {one.id for one in others if is_active(step.before.get(one.id))}
     fellows = {one.id for one in others} - kept
     if old is None:
@@ -52,6 +55,7 @@ def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
     else:
         earlier = list(step.after)[: list(step.after).index(task.id)]
         may_follow = fellows | kept.intersection([*old.depends_on, *(earlier if task.children else ())])
+    # Of the tasks that join a free key together, one is the first.
     rivals = kept | {
         one for one in fellows if not fellows.union(kept, [task.id]) & set(step.after[one].depends_on)
     }
@@ -59,16 +63,27 @@ def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
     assert is_behind or not rivals, f"{task.id} takes the key of {rivals}, and is no successor"
 
 
-def _is_accepted(step: Step, act: Enqueued, answer: Any) -> bool:
-    """Whether the queue has taken the new tasks, or dropped them only because of their keys."""
-    if act.by is None:
-        return not str(answer).endswith("Error")
-    goes_on = act.by in step.ids_of("TaskCompleted", "TaskHandedOff", "TaskPostponed")
-    return goes_on or step.after[act.by].children is not None
+def _possible_refusals(step: Step, plan: Plan) -> Iterator[str]:
+    """S2.4, S2.6, S22.6, S22.11: yield the errors that an enqueue has a reason for."""
+    nodes, named = plan.nodes.values(), {one for node in plan.nodes.values() for one in node.depends_on}
+    keys = [node.deduplication_key for node in nodes if node.deduplication_key]
+    yield from ["StorageError", "NotImplementedError"]
+    if named - plan.nodes.keys() - step.before.keys():
+        yield "TaskNotFoundError"
+    if named & plan.nodes.keys() or len(keys) > len(set(keys)) or any(node.key for node in nodes):
+        yield "DependencyCycleError"
+    if any(plan.nodes[use.task].deduplication_key for node in nodes for use in node.inputs):
+        yield "TaskStateError"
+
+
+def _has_gone_on(step: Step, task_id: str) -> bool:
+    """Whether the queue has accepted the outcome of a handler together with its new tasks."""
+    has_returned = task_id in step.ids_of("TaskCompleted", "TaskHandedOff", "TaskPostponed")
+    return has_returned or step.after[task_id].children is not None
 
 
 def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: Any) -> None:
-    """S2.3, S2.10, S2.11."""
+    """S2.3, S2.10, S2.11: a call is dropped if a holder or an earlier task of the call does its work, and only then."""
     plan, seen, stored = act.plan, set(), set()
     answers = {plan.asked[0]: answer} if isinstance(answer, str) else answer or {}
     names = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
@@ -94,7 +109,7 @@ def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: 
 
 
 def _will_do_the_work(step: Step, holder: StoredTask, node: Node, spawner: str | None) -> bool:
-    """S2.10."""
+    """S2.10: whether a holder can stand for a call."""
     tree = below(step.before, [holder]) | {holder.id: holder}
     needed = below(
         step.before,
@@ -111,7 +126,7 @@ def _will_do_the_work(step: Step, holder: StoredTask, node: Node, spawner: str |
 
 
 def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) -> None:
-    """S2.16, S2.17, S2.20."""
+    """S2.16, S2.17, S2.20: the call rewrites a holder that has not started, or is stored behind all holders."""
     node, holders = act.node, step.holders(act.node.deduplication_key, step.before)
     allowed = {_outcome_of_replacing(step, node, holder) for holder in holders}
     if answer not in step.before:
@@ -121,13 +136,19 @@ def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) 
     if answer == "TaskStateError":
         return
     task, old = step.after[answer], step.before.get(answer)
-    options = (secret_of(task), task.name, task.priority, task.retry_policy.max_attempts)
-    assert options == (node.secret, node.name, node.priority or 0, node.most), (
-        f"{answer} has the options {options}"
+    options = (
+        secret_of(task),
+        task.name,
+        task.priority,
+        task.retry_policy.max_attempts,
+        task.idempotency_key,
     )
+    wanted = (node.secret, node.name, node.priority or 0, node.most, node.idempotency_key)
+    assert options == wanted, f"{answer} has the options {options}"
+    assert (node.metadata or {}).items() <= task.metadata.items(), f"{answer} has old metadata"
     if old:
-        kept = [(one.group, one.created_at, one.sequence, one.depends_on) for one in (old, task)]
-        assert kept[0] == kept[1], f"{answer} has lost its group, its place or its dependencies"
+        kept = [(one.group, one.created_at, one.sequence) for one in (old, task)]
+        assert kept[0] == kept[1], f"{answer} has lost its group or its place"
         assert old.held == task.held or old.type == "foreign", f"{answer} has lost its hold"
     else:
         assert {one.id for one in holders} <= set(task.depends_on), f"{answer} is not behind every holder"

@@ -1,7 +1,7 @@
 """The laws that say which work of a key has to wait for which other work. A step can bind the later ones."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 
 from durable_queue import StoredTask, TaskStatus
@@ -66,8 +66,7 @@ class OrderLaws:
         for name, task_id in step.events:
             if name == "TaskEnqueued" and step.is_new(task_id):
                 task = step.after[task_id]
-                self._note_new_task(step, task, step.holders(task.deduplication_key, active))
-                # The laws need it as it was stored, and it may have ended in the same step.
+                self._note_new_task(step, task, active)
                 active[task_id] = task
             elif name == "TaskStarted":
                 left = [duty.after for duty in self._duties if duty.task_id == task_id]
@@ -78,18 +77,18 @@ class OrderLaws:
                     one for one in self._duties if not (task_id in one.after and name in one.events)
                 ]
 
-    def _note_new_task(self, step: Step, task: StoredTask, holders: list[StoredTask]) -> None:
-        """S2.10, S2.17, S4.2."""
+    def _note_new_task(self, step: Step, task: StoredTask, active: Mapping[str, StoredTask]) -> None:
+        """S2.10, S4.3: it waits until a holder has ended, and until its other dependencies have completed."""
+        holders = step.holders(task.deduplication_key, active)
         if any(isinstance(act, Replaced) for act, _ in step.acts):
-            self._put_behind([task], [[one.id] for one in holders])
+            self._put_behind(step, [task], [[one.id] for one in holders])
         elif holders:
             inputs = own_parts(step.after, task) if step.is_complete else []
-            self._put_behind([task, *inputs], [[one.id for one in last_of(holders)]])
+            self._put_behind(step, [task, *inputs], [[one.id for one in last_of(holders)]])
         node = _node_of(step, task)
         if node and node.policy != "run" and step.is_complete:
-            named = [step.before[one] for one in node.depends_on if one in step.before]
-            needed = {one.id for one in named if one.status is not TaskStatus.COMPLETED}
-            needed -= {one.id for one in step.holders(task.deduplication_key, step.before)}
+            needed = {one for one in node.depends_on if one in active or has_failed(step.before.get(one))}
+            needed -= {one.id for one in holders}
             self._duties += [_Duty(task.id, [one], ["TaskCompleted"]) for one in needed]
 
     def _note_retried_parents(self, step: Step) -> None:
@@ -102,16 +101,18 @@ class OrderLaws:
                 parts = [
                     one for one in own_parts(step.after, parent) if one in step.reopened and not one.children
                 ]
-                self._put_behind(parts, [[one.id] for one in earlier if is_active(one)])
+                self._put_behind(step, parts, [[one.id] for one in earlier if is_active(one)])
 
-    def _put_behind(self, tasks: Iterable[StoredTask], choices: list[list[str]]) -> None:
+    def _put_behind(self, step: Step, tasks: Iterable[StoredTask], choices: list[list[str]]) -> None:
         """Bind some tasks to wait for one holder out of each list."""
         for task in tasks:
             self._duties += [_Duty(task.id, ids) for ids in choices]
-            self._came_after[task.id].update(*choices)
+            # A child may also need that holder, through its own `depends_on`.
+            own = step.before[task.id].depends_on if task.id in step.before else ()
+            self._came_after[task.id] |= set().union(*choices).difference(own)
 
     def _starts_no_work_beside_a_cancelled_tree(self, step: Step) -> None:
-        """S2.15, S23.6."""
+        """S2.15, S23.6: no work of a key has its first start while a handler below a cancelled holder is stopping."""
         for task in filter(None, map(step.after.get, step.ids_of("TaskCancelled"))):
             tree = below(step.after, [task]) if task.deduplication_key else {}
             self._stopping += [(task, one) for one in tree if not is_stopping(step.before.get(one))]
@@ -119,6 +120,7 @@ class OrderLaws:
         for cancelled, handler in self._stopping:
             for holder in step.holders(cancelled.deduplication_key, step.after):
                 work = {holder.id, *below(step.after, [holder])}
+                # A parent has begun already. Its children wait only if a retry has put them behind that holder.
                 if holder.children or holder.id == cancelled.id:
                     work = {one for one in work if cancelled.id in self._came_after[one]}
                 first = {one for one in step.ids_of("TaskStarted") if step.after[one].attempts == 1}
@@ -140,7 +142,7 @@ class OrderLaws:
 
 
 def _keeps_its_key_while_its_tree_works(step: Step, task: StoredTask) -> None:
-    """S23.4."""
+    """S23.4: a dependency does not end a holder while a part of its tree is active."""
     if task.deduplication_key and step.is_complete:
         came_back = {one.id for one in step.reopened} | step.ids_of(*ENDS)
         left = [

@@ -12,6 +12,8 @@ from tests.generated.model.plans import Plan, secret_of
 from tests.generated.model.sides import Side, Way
 from tests.generated.model.stories import HOUR
 
+REFUSALS = ("TaskNotFoundError", "TaskStateError", "HandOffError", "DependencyCycleError", "EncryptionError")
+
 
 class KeyedSide(Side):
     """Is judged by the laws of keys. Its oracle hears of no task, and only follows the state of the queue."""
@@ -34,7 +36,12 @@ class KeyedSide(Side):
         **how: Any,
     ) -> None:
         answer = await self._ask(ask, way=way, **how)
-        assert answer != "StorageError" or self._has_failed, "a call fails although the storage works"
+        possible = {
+            *REFUSALS,
+            self._has_failed and "StorageError",
+            not self.is_complete and "NotImplementedError",
+        }
+        assert not str(answer).endswith("Error") or answer in possible, f"a call fails with {answer}"
         if act is not None:
             self._acts.append((act, answer))
 

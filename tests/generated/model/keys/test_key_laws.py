@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, Mock, patch
 import attrs
 import pytest
 
-from tests.generated.model.changes import Call, story_of_changes, story_of_one_key, story_of_retries
+from tests.generated.model.changes import Call, story_of_one_key, story_of_retries
 from tests.generated.model.plans import Node, Use
 from tests.generated.model.sides import ELSEWHERE
 from tests.generated.model.stories import HOUR, Event, Growth, story
@@ -36,7 +36,7 @@ def tasks_after(events, slots=3):
     return tell(events, slots=slots, keys=True).sides["memory"].tasks_by_id
 
 
-@pytest.mark.parametrize("draw", [story, story_of_changes, story_of_retries, story_of_one_key])
+@pytest.mark.parametrize("draw", [story, story_of_retries, story_of_one_key])
 def test_stories_keep_the_laws(draw):
     """S2.3, S2.10, S2.11, S2.15, S2.16, S2.17, S2.22, S6.3, S6.16, S8.3, S23.4, S23.6."""
     tell_stories(range(1, 16), draw=draw, keys=True)
@@ -97,7 +97,7 @@ MISTAKES = {
         ("outdated._outdated_of", lambda calls: [(min(calls).id, max(calls).id)]),
         [REPLACE, RAISE, Event("retry group")],
     ),
-    "t0 has started, and gets other arguments": (
+    "t0 has old arguments": (
         ("transitions.was_claimed", Mock(return_value=False)),
         [REPLACE, REPLACE],
     ),
