@@ -243,7 +243,7 @@ def test_the_objects_of_real_libraries(edited, definitions, warnings):
 
 
 def test_a_global_file_that_changes_during_the_call_is_named_also_at_a_hit(edited):
-    """An editor may have saved it, and no later edit is noticed."""
+    """An editor may have saved the file, and no later edit is noticed."""
     source = APPEND + "PAGE = Path('page')"
     options = ["cache=True", "cache=True, version=1", "cache='arguments'"]
 

@@ -487,7 +487,7 @@ async def test_a_reader_with_another_annotation_gets_its_value(
 async def test_the_log_names_the_annotation_that_a_value_needs(
     make_queue, caplog, returns, value, reads, advice
 ):
-    """Once for each function."""
+    """Each function gets that warning only once."""
     make, read = making(returns, value), reading(reads)
     async with make_queue(tasks=[make, read]) as queue:
         for _ in range(2):
