@@ -73,10 +73,10 @@ def _only_compared(reach: Reach) -> tuple[set[str], set[str]]:
     for code in (inner for function in reach.functions for inner in nested_in(function.__code__)):
         instructions = instructions_of(code)
         for index, one in enumerate(instructions):
-            is_compared = texts if one.opcode in dis.hasconst else names
+            verdicts = texts if one.opcode in dis.hasconst else names
             for value in one.argval if type(one.argval) is tuple else (one.argval,):
                 if type(value) is str and one.opname.startswith("LOAD_"):
-                    is_compared[value] = is_compared.get(value, True) and _is_compared(instructions, index)
+                    verdicts[value] = verdicts.get(value, True) and _is_compared(instructions, index)
     # Code that lists a folder may compare a name in order to find the file that it then reads.
     if not _LISTINGS.isdisjoint(names):
         return set(), set()

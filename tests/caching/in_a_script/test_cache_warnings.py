@@ -200,7 +200,7 @@ def test_a_file_beside_the_module_is_named_from_any_working_directory(edited, fi
 
 
 def test_a_package_with_an_init_file_is_compared_and_gets_no_warning(edited, files):
-    """That is the way out which the warning names."""
+    """An ``__init__.py`` is the way out that the warning about a namespace package names."""
     Path("spaced/__init__.py").touch()
 
     assert edited("import spaced.text" + function("spaced.text.build()")).warnings == []

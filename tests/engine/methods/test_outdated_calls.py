@@ -37,8 +37,12 @@ class Notes:
         async def share(text: str) -> None:
             return upload.bind(text, log_in.bind().options(key="user").output).output
 
-        self.functions = {"upload": upload, "publish": publish, "share": share}
-        self.queue = make_queue(tasks=[log_in, upload, publish, share])
+        @task
+        async def mail(comment: None, other: None) -> None:
+            self.uploaded.append("mail")
+
+        self.functions = {"upload": upload, "publish": publish, "share": share, "mail": mail}
+        self.queue = make_queue(tasks=[log_in, *self.functions.values()])
 
     def _connect(self):
         if not self.is_online:
@@ -239,24 +243,73 @@ async def test_the_work_of_a_retry_grows_linearly(make_queue, storage, retry, ca
 
 async def retry_cancelled(queue):
     [newest] = await queue.get_tasks(newest_first=True, limit=1)
-    return await change_many(queue, Change("retry"), Selection(TaskStatus.CANCELLED), newest)
+    return await change_many(queue, Change("retry"), Selection(TaskStatus.CANCELLED, type="mail"), newest)
+
+
+async def cancel_a_user_of(notes, old):
+    """Cancel a member of the group with two inputs of its own, of which one depends on the task `old`."""
+    upload = notes.functions["upload"]
+    comment = upload.bind("comment").options(depends_on=[old])
+    other = upload.bind("other").options(group="others")
+    await notes.queue.pause()
+    user = await notes.queue.enqueue(
+        notes.functions["mail"].bind(comment.output, other.output), group="notes"
+    )
+    await notes.queue.cancel(user)
+    await notes.queue.resume()
+    return user
 
 
 @atomic_only
 @pytest.mark.parametrize("retry", [retry_group, retry_cancelled])
-async def test_an_input_that_is_resumed_brings_no_outdated_call_back(notes, retry):
+@pytest.mark.parametrize("function", ["upload", "publish"])
+async def test_an_input_that_is_resumed_brings_no_outdated_call_back(notes, retry, function):
     """S6.16, S23.14: the input was cancelled with its user, and depends on that call."""
-    queue, upload = notes.queue, notes.functions["upload"]
-    old = await queue.enqueue(upload.bind("old"), deduplication_key="note", replace=True, delay=60)
-    comment = upload.bind("comment").options(depends_on=[old])
-    user = await queue.enqueue(upload.bind("mail", comment.output), group="notes")
-    await queue.cancel(user)
-    await queue.reschedule(old, delay=0)
-    await queue.drain()
+    old = await notes.save("old", function, delay=60)
+    user = await cancel_a_user_of(notes, old)
+    await notes.queue.reschedule(old, delay=0)
+    await notes.queue.drain()
     notes.is_online = True
     await notes.save("new")
 
     await notes.go_online(retry)
 
     assert notes.uploaded == ["new"]
-    assert await statuses(queue, [old, user]) == ["failed", "cancelled"]
+    assert await statuses(notes.queue, [old, user]) == ["failed", "cancelled"]
+
+
+@atomic_only
+async def test_a_cancelled_call_of_the_group_outdates_the_cause_of_such_an_input(notes):
+    """S6.16."""
+    old = await notes.save("old", delay=60)
+    await cancel_a_user_of(notes, old)
+    await notes.queue.reschedule(old, delay=0)
+    await notes.queue.drain()
+    await notes.queue.cancel(await notes.save("new", delay=60))
+
+    await notes.go_online(retry_group)
+
+    assert await statuses(notes.queue, [old]) == ["failed"]
+
+
+@atomic_only
+async def test_a_fresh_retry_by_filters_brings_no_outdated_call_back(make_queue):
+    """S6.16, S23.6: the parent needs a child with a key, which depends on that call."""
+    notes = Notes(make_queue)
+
+    @task
+    async def comment(old: str) -> None:
+        return notes.functions["upload"].bind("comment").options(key="comment", depends_on=[old]).output
+
+    notes.queue.register(comment)
+    await notes.queue.start()
+    old = await notes.save("old")
+    parent = await notes.queue.wait(await notes.queue.enqueue(comment.bind(old)))
+    notes.is_online = True
+    await notes.save("new")
+
+    await notes.go_online(
+        lambda queue: change_many(queue, Change("retry", fresh=True), Selection(type="comment"), parent)
+    )
+
+    assert notes.uploaded == ["new"]
