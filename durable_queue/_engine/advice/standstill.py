@@ -8,6 +8,8 @@ from contextlib import AbstractContextManager, suppress
 from datetime import datetime
 from typing import Protocol
 
+import attrs
+
 from durable_queue._engine.advice.hints import awaited_tasks
 from durable_queue._engine.notices import CLOCK_STANDS_STILL, GRACE_CANNOT_PASS, TIMEOUT_CANNOT_PASS
 from durable_queue._engine.registry.registry import Registry
@@ -30,6 +32,7 @@ class _Attempt(Protocol):
     def is_running(self) -> bool: ...
 
 
+@attrs.define(eq=False, kw_only=True)
 class StandstillWatch(AbstractContextManager[None]):
     """Encloses one wait.
 
@@ -43,26 +46,14 @@ class StandstillWatch(AbstractContextManager[None]):
         has_grace: for a stop, returns whether a caller has given it a grace.
     """
 
-    _next: asyncio.TimerHandle | asyncio.Task[None]
-
-    def __init__(
-        self,
-        clock: QueueClock,
-        storage: StorageBoundary,
-        registry: Registry,
-        attempts: Mapping[str, _Attempt],
-        *,
-        waits_for_rate: Callable[[StoredTask], bool],
-        ids: Collection[str] | None,
-        has_grace: Callable[[], bool],
-    ) -> None:
-        self._clock = clock
-        self._storage = storage
-        self._registry = registry
-        self._attempts = attempts
-        self._waits_for_rate = waits_for_rate
-        self._ids = ids
-        self._has_grace = has_grace
+    _clock: QueueClock
+    _storage: StorageBoundary
+    _registry: Registry
+    _attempts: Mapping[str, _Attempt]
+    _waits_for_rate: Callable[[StoredTask], bool]
+    _ids: Collection[str] | None
+    _has_grace: Callable[[], bool]
+    _next: asyncio.TimerHandle | asyncio.Task[None] = attrs.field(init=False)
 
     def __enter__(self) -> None:
         self._arm()
