@@ -21,7 +21,7 @@ from durable_queue.mailbox import Request
 from durable_queue.schedules import ScheduleRule
 from durable_queue.storage import TaskFilter
 from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.storage._ordering import indexed_key, is_expired, order_key
+from durable_queue.storage._ordering import OrderKey, indexed_key, is_expired, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, StoredTask, TaskStatus
 
 CHECKPOINT_EVERY = 64
@@ -359,7 +359,7 @@ class Transaction:
         return [task for task in found if is_expired(task, self.now)]
 
     async def key_holders(self, key: str) -> list[StoredTask]:
-        """Return the active tasks with an `indexed_key` in order, but one that follows another after that one."""
+        """Return the active tasks with an `indexed_key` in order. The last is one that no other follows."""
         first = await self.storage.find_active_by_deduplication_key(key)
         stored = [] if first is None else [first]
         # The list grows meanwhile. A task can have a successor only if it or its inputs may have begun, or if a retry
@@ -380,9 +380,12 @@ class Transaction:
         found = self._overlay(stored, changed_ids)
         active = {task.id: task for task in found if indexed_key(task) == key and not task.status.is_terminal}
         # A follower from another process can have the earlier `created_at`.
-        return sorted(
-            active.values(), key=lambda task: (any(id_ in active for id_ in task.depends_on), order_key(task))
-        )
+        followed = {id_ for task in active.values() for id_ in task.depends_on}
+
+        def place(task: StoredTask) -> tuple[bool, bool, OrderKey]:
+            return task.id not in followed, any(id_ in active for id_ in task.depends_on), order_key(task)
+
+        return sorted(active.values(), key=place)
 
     async def _conflicting_with(self, key: str) -> Sequence[StoredTask]:
         """Return the tasks with a key that an earlier try has conflicted with: a storage finds only one for a key."""

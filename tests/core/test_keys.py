@@ -12,6 +12,7 @@ from durable_queue import (
     TaskStatus,
     task,
 )
+from tests.core.world import record
 
 
 @task
@@ -83,3 +84,14 @@ async def test_an_enqueue_that_loses_a_race_for_its_key_can_still_take_the_lock(
 
     assert (await queue.get_task(task_id)).depends_on == (rivals[0],)
     assert (await queue.get_task(rivals[1])).status is TaskStatus.CANCELLED
+
+
+async def test_a_call_finds_the_end_of_a_line_although_that_is_older_than_its_middle():
+    """S2.10: two queues count their sequences apart, and their clocks may differ."""
+    storage, line = MemoryQueueStorage(), {"deduplication_key": "feed", "attempts_reset": True}
+    await storage.save(record("first", sequence=1, **line))
+    await storage.save(record("middle", "first", sequence=3, **line))
+    await storage.save(record("end", "middle", sequence=2, **line))
+
+    async with DurableQueue(storage, tasks=[echo], start=False) as queue:
+        assert await queue.enqueue(echo.bind(1), deduplication_key="feed", replace=False) == "end"
