@@ -6,6 +6,7 @@ from functools import partial
 import attrs
 import pytest
 
+from durable_queue import TaskStarted
 from tests.generated.model.changes import Move, story_of_changes
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.pauses import story_of_pauses
@@ -64,13 +65,13 @@ def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_limit_key():
     others = [Node(name=f"of {lane}", type="limited", lane=lane) for lane in "ab"]
     events = [
         Event("enqueue", growth=Growth([job, *parts], ("job",))),
-        Event("enqueue", growth=Growth([cleanup, *others], ("cleanup", "of a", "of b"), behind=("t0",))),
         Event("raise"),
+        Event("enqueue", growth=Growth([cleanup, *others], ("cleanup", "of a", "of b"), behind=("t0",))),
     ]
 
-    tasks = tell(events, slots=2).sides["memory"].records
+    seen = tell(events, slots=3).sides["memory"].events
 
-    assert [task.name for task in tasks if task.status == "running"] == [None, "of a"]
+    assert [event.task_id for event in seen if isinstance(event, TaskStarted)] == ["t1", "t2", "t4", "t5"]
 
 
 @pytest.mark.usefixtures("unfrozen_heap")

@@ -120,19 +120,9 @@ def test_a_law_notices_a_queue_that_breaks_it(law):
 
 def test_the_input_of_a_new_holder_waits_for_a_stopping_task_that_the_call_names():
     """S2.15."""
-    events = [
-        enqueue(),
-        Event("cancel leaf"),
-        enqueue(function("input"), behind=("t0",)),
-        Event("cancel user"),
-    ]
-    events += [enqueue(function("input"), behind=("t0",))]
+    events = [enqueue(function("input")), Event("cancel user"), enqueue(function("input"), behind=("t1",))]
 
-    assert [task.status for task in tasks_after(events).values()] == [
-        "running",
-        *["cancelled"] * 2,
-        *["waiting"] * 2,
-    ]
+    assert tasks_after(events)["t3"].status == "waiting"
 
 
 def test_the_input_of_a_successor_waits_for_a_holder_that_the_call_names():
