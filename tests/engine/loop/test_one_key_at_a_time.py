@@ -108,3 +108,37 @@ async def test_a_new_task_of_the_key_runs_beside_neither(line):
         await settle()
         assert line.running == [name]
         await line.end(name)
+
+
+async def test_a_retried_holder_and_the_input_of_its_cancelled_successor_form_no_cycle(make_queue):
+    """S2.15, S23.6: the input has once waited for the holder, and the holder then waits for the input to stop."""
+    may_fail, is_online = asyncio.Semaphore(0), False
+
+    @task
+    async def work(value: None = None) -> None:
+        if not is_online:
+            await may_fail.acquire()
+            raise ConnectionError
+
+    async def after(call):
+        answer = await call
+        await settle()
+        return answer
+
+    async def fail_the_running_task():
+        may_fail.release()
+
+    queue = make_queue(tasks=[work], max_concurrent_tasks=2)
+    options = {"deduplication_key": "key", "deduplicate_running": False, "group": "all"}
+    await queue.start()
+    holder = await after(queue.enqueue(work.bind(), **options))
+    successor = await queue.enqueue(work.bind(work.bind().output), **options)
+    await after(fail_the_running_task())
+    await queue.cancel(successor)
+    await after(queue.retry(holder))
+    await queue.cancel(holder)
+    await after(fail_the_running_task())
+    is_online = True
+
+    assert await after(queue.retry_group("all")) == 3
+    assert await statuses(queue, [holder, successor]) == ["completed", "completed"]

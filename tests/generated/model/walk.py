@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from functools import partial, wraps
 from itertools import count
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 from unittest.mock import patch
 
 import attrs
@@ -50,8 +50,6 @@ from tests.generated.model.sides import ELSEWHERE, KEYLESS, Fault, Side, Way, ag
 from tests.generated.model.stories import HOUR, REMEDIES, Event, Growth, story
 from tests.helpers.settling import SettlingLoop
 from tests.helpers.support import ThirteenMethodStorage
-
-T = TypeVar("T")
 
 HOURS = st.integers(1, 3).map(lambda hours: hours * HOUR)
 NAMES = ("n0", "n1", "n2", "n3")

@@ -14,9 +14,10 @@ from tests.generated.model.keys.step import (
     has_fallen,
     is_active,
     last_of,
+    needed_by,
     own_parts,
 )
-from tests.generated.model.plans import STORED_TYPES, Node, Plan, secret_of
+from tests.generated.model.plans import CAPTURED, STORED_TYPES, Node, Plan, secret_of
 
 
 def judge(step: Step) -> None:
@@ -145,7 +146,8 @@ def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) 
     )
     wanted = (node.secret, node.name, node.priority or 0, node.most, node.idempotency_key)
     assert options == wanted, f"{answer} has the options {options}"
-    assert (node.metadata or {}).items() <= task.metadata.items(), f"{answer} has old metadata"
+    asked = node.metadata or {}
+    assert task.metadata in (asked, CAPTURED | asked), f"{answer} has the metadata {task.metadata}"
     if old:
         kept = [(one.group, one.created_at, one.sequence) for one in (old, task)]
         assert kept[0] == kept[1], f"{answer} has lost its group or its place"
@@ -186,9 +188,9 @@ def _reopens_what_is_current(step: Step, act: Retried) -> None:
     """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if it is outdated or lacks its key."""
     calls = _outdated_calls(step, act, act.is_chosen)
     excused = {*below(step.before, calls), *(call.id for call in calls)}
-    for task in filter(has_fallen, step.before.values()) if act.with_dependents else ():
-        # The retry is refused if such a dependent cannot have its key.
-        excused.update(task.depends_on)
+    # The retry is refused if a dependent that it would reopen cannot have its key.
+    keyed = [task for task in step.before.values() if task.deduplication_key and has_fallen(task)]
+    excused.update(needed_by(step.before, keyed) if act.with_dependents else ())
     completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
     for task in step.before.values():
         is_free = set(task.depends_on) <= completed | (task.behind & task.tolerated)
