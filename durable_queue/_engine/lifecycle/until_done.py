@@ -15,7 +15,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 
-from durable_queue._engine.advice.left_schedules import warn_of_left_schedules
+from durable_queue._engine.advice.schedules import warn_of_left_schedules
 from durable_queue._engine.client.holders import LOCK_POLL_SECONDS, is_leaving, runs_tasks
 from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.lifecycle.lifecycle import Lifecycle

@@ -1,11 +1,15 @@
-"""Warns of stored schedules that run although the program no longer declares them, as after a rename."""
+"""Warns of schedules that run although the program no longer declares them, or that nobody is left to run."""
 
 from __future__ import annotations
 
 import logging
 from datetime import timedelta
 
+from durable_queue._core.scheduling import GROUP, next_runs
 from durable_queue.clock import QueueClock, TimerHandle
+from durable_queue.storage._boundary import StorageBoundary
+from durable_queue.storage._ordering import can_be_claimed
+from durable_queue.tasks import TaskStatus
 
 logger = logging.getLogger("durable_queue")
 
@@ -13,6 +17,8 @@ _PATIENCE = timedelta(seconds=1)
 """How long the warning is put off. An overdue run starts at once, while the program may still be declaring."""
 
 _MOST_NAMES = 3
+
+_has_warned_of_leaving = False
 
 
 class UndeclaredSchedules:
@@ -71,3 +77,19 @@ class UndeclaredSchedules:
                 f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else "",
                 extra={"task_id": None, "task_type": None},
             )
+
+
+async def warn_of_left_schedules(storage: StorageBoundary) -> None:
+    """Say which schedules nobody will run, once in a process."""
+    global _has_warned_of_leaving  # noqa: PLW0603 - a worker may call `work_until_done` in a loop, also with new queues
+    if _has_warned_of_leaving:
+        return
+    runs = next_runs(await storage.get_by_group(GROUP, status=TaskStatus.PENDING))
+    if names := sorted({rule.name for rule, run in runs if can_be_claimed(run)}):
+        _has_warned_of_leaving = True
+        logger.warning(
+            "the worker ends, so these schedules do not run on time: %s; call work_until_done(schedules=True) to "
+            "stay for them, or pass schedules=False to leave them without this warning",
+            ", ".join(map(repr, names)),
+            extra={"task_id": None, "task_type": None},
+        )
