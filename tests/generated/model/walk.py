@@ -55,8 +55,8 @@ HOURS = st.integers(1, 3).map(lambda hours: hours * HOUR)
 NAMES = ("n0", "n1", "n2", "n3")
 SCHEDULES = ("s1", "s2")
 
-LONGEST = 20
-"""Seconds after which a step that would never end fails."""
+LONGEST = 120
+"""Seconds after which a step that would never end fails. A busy machine must not look like such a step."""
 
 ROUNDS = 500
 """How many steps may be needed until all tasks have ended."""
