@@ -379,10 +379,10 @@ class Transaction:
         self.reads.expect_holders(key, stored_ids.union(changed_ids))
         found = self._overlay(stored, changed_ids)
         active = {task.id: task for task in found if indexed_key(task) == key and not task.status.is_terminal}
-        # A follower from another process can have the earlier `created_at`.
         followed = {id_ for task in active.values() for id_ in task.depends_on}
 
         def place(task: StoredTask) -> tuple[bool, bool, OrderKey]:
+            # The edges come first, because a follower from another process can have the earlier `created_at`.
             return task.id not in followed, any(id_ in active for id_ in task.depends_on), order_key(task)
 
         return sorted(active.values(), key=place)
