@@ -54,6 +54,7 @@ class ConsumerLockHandle:
         self._storage = storage
         self._faults = faults
         self._arrivals = arrivals
+        self._released: asyncio.Event | None = None
 
     async def acquire(self, listener: StorageListener) -> None:
         """Hold the lock from now on. A stop that has abandoned handlers may have kept it.
@@ -73,7 +74,11 @@ class ConsumerLockHandle:
         if self.is_ours:
             self._enter(LockState.FREE)
             self._storage.listen(None)
-            await self._release_in_storage()
+            released = self._released = asyncio.Event()
+            try:
+                await self._release_in_storage()
+            finally:
+                released.set()
 
     def lose(self) -> None:
         """Note that the storage has taken the lock away."""
@@ -86,6 +91,9 @@ class ConsumerLockHandle:
         Raises:
             QueueInUseError: another queue has the lock.
         """
+        if self._released is not None:
+            # Until a stop has released the lock, the storage would take this queue for another consumer.
+            await self._released.wait()
         await self._storage.borrow_consumer()
         self._enter(LockState.BORROWED)
 

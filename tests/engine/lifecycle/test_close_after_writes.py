@@ -82,6 +82,25 @@ async def test_each_kind_of_write_ends_before_the_close(make_queue, storage, is_
 
 
 @memory_only
+async def test_a_call_waits_while_the_stop_releases_the_lock(make_queue, flaky, storage):
+    """S7.6: otherwise the call takes its own queue for another consumer."""
+    queue = make_queue(storage=flaky, work=succeed)
+    await queue.start()
+    releasing = flaky.gate("release_consumer")
+    closing = asyncio.create_task(queue.close())
+    await releasing.reached()
+    older = asyncio.create_task(queue.enqueue(Work(1), deduplication_key="note", replace=True))
+    await settle()
+
+    releasing.release()
+    newer = await queue.enqueue(Work(2), deduplication_key="note", replace=True)
+
+    await closing
+    assert await older == newer
+    assert [task.payload for task in await storage.get_all()] == [{"n": 2}]
+
+
+@memory_only
 async def test_a_coroutine_may_make_several_calls(make_queue, flaky, storage, monkeypatch):
     """S7.6: its first call lasts into the second half of the wait."""
     monkeypatch.setattr("durable_queue.mailbox.QUERY_TIMEOUT", 0.05)
