@@ -5,7 +5,7 @@ from collections import defaultdict
 
 import pytest
 
-from durable_queue import ReasonKind, task
+from durable_queue import DependencyFailurePolicy, ReasonKind, task
 from durable_queue.testing import crash
 from tests.engine.common import atomic_only, statuses
 from tests.helpers.settling import settle
@@ -110,35 +110,68 @@ async def test_a_new_task_of_the_key_runs_beside_neither(line):
         await line.end(name)
 
 
-async def test_a_retried_holder_and_the_input_of_its_cancelled_successor_form_no_cycle(make_queue):
-    """S2.15, S23.6: the input has once waited for the holder, and the holder then waits for the input to stop."""
-    may_fail, is_online = asyncio.Semaphore(0), False
+class Rivals:
+    """A holder has failed and is retried. It waits for the input of its cancelled successor, which still runs."""
 
-    @task
-    async def work(value: None = None) -> None:
-        if not is_online:
-            await may_fail.acquire()
-            raise ConnectionError
+    def __init__(self, make_queue):
+        self.is_online, self.running, self.may_fail = False, [], asyncio.Semaphore(0)
 
-    async def after(call):
-        answer = await call
+        @task
+        async def work(name: str, value: None = None) -> None:
+            if not self.is_online:
+                self.running.append(name)
+                await self.may_fail.acquire()
+                self.running.remove(name)
+                raise ConnectionError
+
+        self.work, self.queue = work, make_queue(tasks=[work], max_concurrent_tasks=2)
+
+    async def meet(self, *, names_holder):
+        options = {"deduplication_key": "key", "deduplicate_running": False, "group": "all"}
+        await self.queue.start()
+        self.holder = await self.queue.enqueue(self.work.bind("holder"), **options)
         await settle()
-        return answer
+        first = self.work.bind("input")
+        if names_holder:
+            first = first.options(depends_on=[self.holder], on_dependency_failure=DependencyFailurePolicy.RUN)
+        self.successor = await self.queue.enqueue(self.work.bind("successor", first.output), **options)
+        await self.fail("holder")
+        await self.queue.cancel(self.successor)
+        await self.queue.retry(self.holder)
+        await settle()
 
-    async def fail_the_running_task():
-        may_fail.release()
+    async def fail(self, name):
+        assert self.running == [name]
+        self.may_fail.release()
+        await settle()
 
-    queue = make_queue(tasks=[work], max_concurrent_tasks=2)
-    options = {"deduplication_key": "key", "deduplicate_running": False, "group": "all"}
-    await queue.start()
-    holder = await after(queue.enqueue(work.bind(), **options))
-    successor = await queue.enqueue(work.bind(work.bind().output), **options)
-    await after(fail_the_running_task())
-    await queue.cancel(successor)
-    await after(queue.retry(holder))
-    await queue.cancel(holder)
-    await after(fail_the_running_task())
-    is_online = True
 
-    assert await after(queue.retry_group("all")) == 3
-    assert await statuses(queue, [holder, successor]) == ["completed", "completed"]
+@pytest.fixture(params=[False, True], ids=["by its key", "by depends_on"])
+async def rivals(make_queue, request):
+    """The input has once waited for the holder."""
+    made = Rivals(make_queue)
+    await made.meet(names_holder=request.param)
+    yield made
+    await made.queue.stop(grace=0)
+
+
+async def test_a_retried_holder_and_the_input_of_its_cancelled_successor_form_no_cycle(rivals):
+    """S2.15, S23.6."""
+    await rivals.queue.cancel(rivals.holder)
+    await rivals.fail("input")
+    rivals.is_online = True
+
+    assert await rivals.queue.retry_group("all") == 3
+    await settle()
+    assert await statuses(rivals.queue, [rivals.holder, rivals.successor]) == ["completed", "completed"]
+
+
+async def test_the_retried_input_of_a_successor_waits_for_the_holder_again(rivals):
+    """S2.10."""
+    await rivals.fail("input")
+
+    await rivals.queue.retry(rivals.successor)
+    await settle()
+
+    await rivals.fail("holder")
+    assert rivals.running == ["input"]
