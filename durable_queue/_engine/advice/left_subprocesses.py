@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 import threading
@@ -11,10 +10,9 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
+from durable_queue._engine.notices import warn_about_queue
 from durable_queue.clock import QueueClock
 from durable_queue.tasks import StoredTask
-
-logger = logging.getLogger("durable_queue")
 
 
 def warn_of_left_subprocess(
@@ -26,12 +24,11 @@ def warn_of_left_subprocess(
     # A thread is used again, so a subprocess that is older than the attempts belongs to an earlier task.
     latest_start = clock.now() - timedelta(seconds=min(ages))
     if any(clock.is_simulated or (task.started_at or latest_start) <= latest_start for task in tasks):
-        logger.warning(
+        warn_about_queue(
             "the queue has stopped, but the functions of these tasks still run: %s. A subprocess of one of them "
             "will outlive this program, and may run beside the next attempt; start it with "
             "TaskContext.current().popen, which ends it with its task",
             ", ".join(map(repr, sorted(task.id for task in tasks))),
-            extra={"task_id": None, "task_type": None},
         )
 
 

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 from datetime import timedelta
 
 from durable_queue._core.scheduling import GROUP, next_runs
+from durable_queue._engine.notices import warn_about_queue
 from durable_queue.clock import QueueClock, TimerHandle
 from durable_queue.storage._boundary import StorageBoundary
 from durable_queue.storage._ordering import can_be_claimed
 from durable_queue.tasks import TaskStatus
-
-logger = logging.getLogger("durable_queue")
 
 _PATIENCE = timedelta(seconds=1)
 """How long the warning is put off. An overdue run starts at once, while the program may still be declaring."""
@@ -69,13 +67,12 @@ class UndeclaredSchedules:
         names, self._suspects, self._timer = sorted(self._suspects), set(), None
         if names:
             self._has_warned = True
-            logger.warning(
+            warn_about_queue(
                 "stored schedules run that this program has not declared: %s%s; a schedule goes on after its "
                 "schedule() call is renamed or removed, so end those that you no longer want with unschedule(name). "
                 "Schedules that were made at run time, such as those of your users, are fine",
                 ", ".join(map(repr, names[:_MOST_NAMES])),
                 f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else "",
-                extra={"task_id": None, "task_type": None},
             )
 
 
@@ -87,9 +84,8 @@ async def warn_of_left_schedules(storage: StorageBoundary) -> None:
     runs = next_runs(await storage.get_by_group(GROUP, status=TaskStatus.PENDING))
     if names := sorted({rule.name for rule, run in runs if can_be_claimed(run)}):
         _has_warned_of_leaving = True
-        logger.warning(
+        warn_about_queue(
             "the worker ends, so these schedules do not run on time: %s; call work_until_done(schedules=True) to "
             "stay for them, or pass schedules=False to leave them without this warning",
             ", ".join(map(repr, names)),
-            extra={"task_id": None, "task_type": None},
         )

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 
+from durable_queue._engine.notices import warn_about_queue
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.errors import QueueStateError
-
-logger = logging.getLogger("durable_queue")
 
 
 class OpenWrites:
@@ -74,9 +72,8 @@ class OpenWrite:
 
 
 def _warn_of_loss(method: str) -> None:
-    logger.warning(
+    warn_about_queue(
         "the queue is closed before a call of %s has ended, so that call may not be stored; "
         "wait for the call before you close the queue",
         method,
-        extra={"task_id": None, "task_type": None},
     )

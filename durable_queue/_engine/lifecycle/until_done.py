@@ -23,6 +23,7 @@ from durable_queue._engine.loop.code_guard import CodeGuard
 from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.loop.worker import Worker
 from durable_queue._engine.methods.waits import Waits
+from durable_queue._engine.notices import warn_about_queue
 from durable_queue._engine.storage_faults import is_locked
 from durable_queue._states import Consumer, RunState
 from durable_queue.errors import StorageError
@@ -137,9 +138,8 @@ class UntilDone:
                 if self._duty is not None and self._schedules is None:
                     await warn_of_left_schedules(self._parts.storage)
                 if self._has_passed_over:
-                    logger.warning(
+                    warn_about_queue(
                         "the worker ends, and leaves the tasks that need the new code to the next ensure_worker",
-                        extra={"task_id": None, "task_type": None},
                     )
                 return not self._has_passed_over
         return False
