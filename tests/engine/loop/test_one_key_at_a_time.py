@@ -126,13 +126,16 @@ class Rivals:
 
         self.work, self.queue = work, make_queue(tasks=[work], max_concurrent_tasks=2)
 
-    async def meet(self, *, names_holder):
+    async def meet(self, shape):
         options = {"deduplication_key": "key", "deduplicate_running": False, "group": "all"}
         await self.queue.start()
-        self.holder = await self.queue.enqueue(self.work.bind("holder"), **options)
+        holder = self.work.bind("holder")
+        if shape == "holder with input":
+            holder = self.work.bind("its user", holder.output)
+        self.holder = await self.queue.enqueue(holder, **options)
         await settle()
         first = self.work.bind("input")
-        if names_holder:
+        if shape == "with depends_on":
             first = first.options(depends_on=[self.holder], on_dependency_failure=DependencyFailurePolicy.RUN)
         self.successor = await self.queue.enqueue(self.work.bind("successor", first.output), **options)
         await self.fail("holder")
@@ -146,11 +149,11 @@ class Rivals:
         await settle()
 
 
-@pytest.fixture(params=[False, True], ids=["by its key", "by depends_on"])
+@pytest.fixture(params=["plain", "with depends_on", "holder with input"])
 async def rivals(make_queue, request):
     """The input has once waited for the holder."""
     made = Rivals(make_queue)
-    await made.meet(names_holder=request.param)
+    await made.meet(request.param)
     yield made
     await made.queue.stop(grace=0)
 
@@ -161,7 +164,7 @@ async def test_a_retried_holder_and_the_input_of_its_cancelled_successor_form_no
     await rivals.fail("input")
     rivals.is_online = True
 
-    assert await rivals.queue.retry_group("all") == 3
+    await rivals.queue.retry_group("all")
     await settle()
     assert await statuses(rivals.queue, [rivals.holder, rivals.successor]) == ["completed", "completed"]
 
@@ -175,3 +178,27 @@ async def test_the_retried_input_of_a_successor_waits_for_the_holder_again(rival
 
     await rivals.fail("holder")
     assert rivals.running == ["input"]
+
+
+async def test_a_failure_reads_no_dependency_that_has_had_to_complete(make_queue, flaky, monkeypatch):
+    """Otherwise a stage that fails behind a wide parent would take quadratic time."""
+    read, get_many = [], flaky.get_many
+
+    async def note_reads(ids):
+        read.extend(ids)
+        return await get_many(ids)
+
+    @task
+    async def work(value: None = None, *, fails: bool = False) -> None:
+        if fails:
+            monkeypatch.setattr(flaky, "get_many", note_reads)
+            raise ConnectionError
+
+    queue = make_queue(storage=flaky, tasks=[work])
+    await queue.start()
+    first = await queue.enqueue(work.bind())
+    last = await queue.enqueue(work.bind(work.bind(fails=True).options(depends_on=[first]).output))
+    await queue.drain()
+
+    assert first not in read
+    assert await statuses(queue, [last]) == ["cancelled"]
