@@ -110,6 +110,7 @@ class ConsumerLockHandle:
 
     def keep_orphaned_loan(self) -> None:
         """Hold a borrowed lock from now on, because the event loop of its transaction has ended."""
+        self._released = None
         if self.is_on_loan:
             self._enter(LockState.HELD if self.is_ours else LockState.FREE)
 
