@@ -34,7 +34,6 @@ if sys.platform == "win32":
             return self.root.returncode is not None and self._job.count() == 0
 
 else:
-    import logging
     import os
     import signal
     import subprocess
@@ -45,9 +44,8 @@ else:
     from typing import IO, cast
 
     from durable_queue._engine.handlers.program_locks import new_lock
+    from durable_queue._engine.notices import warn_about_queue
     from durable_queue._util.subprocesses import Popen, poll_uncounted
-
-    logger = logging.getLogger("durable_queue")
 
     # A shell script, because a frozen program has no interpreter. `kill -s 0` also finds zombies, which many containers
     # never reap, so on Linux `runs` looks at the states. The last `kill` on exit ends the watchdog's own `sleep`.
@@ -112,11 +110,10 @@ kill -s KILL -- "-$group"; watch 5"""
             try:
                 self._lock, descriptor = new_lock(name)
             except OSError as error:
-                logger.warning(
+                warn_about_queue(
                     "context.popen cannot make its lock file (%s), so after a crash the next attempt may begin while "
                     "the program is still ending; set TMPDIR to a folder that this user can write",
                     error,
-                    extra={"task_id": None, "task_type": None},
                 )
                 return []
             stack.callback(os.close, descriptor)
