@@ -129,9 +129,11 @@ class KeyedReady:
         return None
 
     def _drop_if_outdated(self, now: datetime) -> None:
-        # After the clock has gone back, tasks become due a second time; a registration may have other limits.
-        if now < self._latest or self._registrations != self.registry.registrations:
+        # A registration may have other limits. After the clock has gone back, tasks become due a second time.
+        if self._registrations != self.registry.registrations:
             self.clear()
+        elif now < self._latest:
+            self.lanes.clear()
         self._latest, self._registrations = now, self.registry.registrations
 
 

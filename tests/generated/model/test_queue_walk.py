@@ -75,6 +75,18 @@ def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_limit_key():
 
 
 @pytest.mark.usefixtures("unfrozen_heap")
+def test_a_pause_is_still_explained_after_the_clock_has_gone_back():
+    """S14.16: only the queue knows the key of a task that takes an output, if its storage keeps no keys."""
+    first = Node(name="first", type="limited", lane="a", most=2)
+    user = Node(name="user", type="limited", lane="a", inputs=(Use("input"),))
+    nodes = [first, user, Node(name="input", type="function")]
+    events = [Event("enqueue", growth=Growth(nodes, ("first", "user"))), Event("retry after 3 h")]
+
+    walk = tell([*events, Event("return"), Event("clock", 4)], slots=3)
+
+    assert walk.sides["memory"].records[1].status.value == "pending"
+
+
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     monkeypatch.setattr(Oracle, "rest", lambda self, noticed, **how: 1 / 0)
     with pytest.raises(ZeroDivisionError):
