@@ -938,16 +938,17 @@ class QueueWalk(RuleBasedStateMachine):
 
 
 @contextmanager
-def _small_batches() -> Iterator[None]:
-    """So that the few tasks of a walk take several."""
+def _with_limits_of_walks() -> Iterator[None]:
+    """Make the few tasks of a walk take several batches, and give a request as much time as a step."""
     with (
         patch("durable_queue._core.retention.PURGE_BATCH", 2),
         patch("durable_queue.encryption._rotation.BATCH", 3),
+        patch("durable_queue.mailbox.REQUEST_TIMEOUT", LONGEST),
     ):
         yield
 
 
-@_small_batches()
+@_with_limits_of_walks()
 def go(
     *,
     walks: int,
@@ -986,7 +987,7 @@ def go(
     )
 
 
-@_small_batches()
+@_with_limits_of_walks()
 def tell(
     events: Sequence[Event], database: Database = sqlite_file, *, to_the_end: bool = False, **options: Any
 ) -> QueueWalk:
