@@ -72,6 +72,7 @@ class Program:
         self._paused_until: dict[str, float] = {}
         self._throttled: dict[str, str] = {}
         self._may_be_unpaused: set[str] = set()
+        self._hurried: set[str | None] = set()
         self._called_in_pause: list[str] = []
         self._uncommitted: tuple[Callable[[], None], Awaitable[Any]] | None = None
 
@@ -122,6 +123,8 @@ class Program:
 
     async def take(self, step: Step) -> tuple[list[Any], list[StoredTask]]:
         """Return the answer or the error of each act, and all tasks once the queue rests."""
+        self._hurried = {act.target for act in step if act.verb in ("retry", "replay", "reschedule")}
+        self._excuse_early_ends()
         answers = asyncio.gather(*(_outcome(self._act(act)) for act in step))
         await settle()
         while not answers.done():
@@ -133,6 +136,10 @@ class Program:
         records = await self._second.get_tasks()
         self._id_of = {record.payload["name"]: record.id for record in records}
         return answers.result(), records
+
+    def _excuse_early_ends(self) -> None:
+        # Only if its call succeeds does a step end the pause of a task (S14.19). The queue walk judges that.
+        self._may_be_unpaused.update(kind for name, kind in self._throttled.items() if name in self._hurried)
 
     async def rest(self) -> None:
         await settle()
@@ -198,9 +205,6 @@ class Program:
         can_go_elsewhere = act.verb in ENQUEUES or self._storage.consumer_mailbox is not None
         queue = self._second if act.way == "elsewhere" and can_go_elsewhere else self.queue
         listed = self._witness.listed
-        if act.verb in ("retry", "replay", "reschedule") and act.target in self._throttled:
-            # Only if the call succeeds does it end the pause of that task (S14.19). The queue walk judges that.
-            self._may_be_unpaused.add(self._throttled[act.target])
         match act.verb:
             case _ if act.verb in ENQUEUES:
                 return await self._enqueue(queue, act)
@@ -265,6 +269,8 @@ class Program:
                 if not self._is_paused(kind):
                     self._may_be_unpaused.discard(kind)
                 self._throttled[act.target] = kind
+                # A call of the same step may reach the queue after this error.
+                self._excuse_early_ends()
                 self._paused_until[kind] = self.clock.monotonic() + MINUTE
                 self._witness.reached["pause"] += 1
                 raise RetryAfter(MINUTE)
