@@ -74,7 +74,6 @@ def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_limit_key():
     assert [event.task_id for event in seen if isinstance(event, TaskStarted)] == ["t1", "t2", "t4", "t5"]
 
 
-@pytest.mark.usefixtures("unfrozen_heap")
 def test_a_pause_is_still_explained_after_the_clock_has_gone_back():
     """S14.16: only the queue knows the key of a task that takes an output, if its storage keeps no keys."""
     first = Node(name="first", type="limited", lane="a", most=2)
@@ -87,6 +86,7 @@ def test_a_pause_is_still_explained_after_the_clock_has_gone_back():
     assert walk.sides["memory"].records[1].status.value == "pending"
 
 
+@pytest.mark.usefixtures("unfrozen_heap")
 def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
     monkeypatch.setattr(Oracle, "rest", lambda self, noticed, **how: 1 / 0)
     with pytest.raises(ZeroDivisionError):
