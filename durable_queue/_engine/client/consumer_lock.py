@@ -109,7 +109,7 @@ class ConsumerLockHandle:
                     self._enter(LockState.FREE)
 
     def keep_orphaned_loan(self) -> None:
-        """Hold a borrowed lock from now on, because the event loop of its transaction has ended."""
+        """Hold a borrowed lock from now on, and wait for no release, because the writer's event loop has ended."""
         self._released = None
         if self.is_on_loan:
             self._enter(LockState.HELD if self.is_ours else LockState.FREE)
