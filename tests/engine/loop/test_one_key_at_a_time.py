@@ -164,7 +164,7 @@ async def test_a_retried_holder_and_the_input_of_its_cancelled_successor_form_no
     await rivals.fail("input")
     rivals.is_online = True
 
-    await rivals.queue.retry_group("all")
+    assert await rivals.queue.retry_group("all") == len(await rivals.queue.get_tasks())
     await settle()
     assert await statuses(rivals.queue, [rivals.holder, rivals.successor]) == ["completed", "completed"]
 
