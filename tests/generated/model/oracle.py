@@ -256,6 +256,11 @@ class Oracle:
         self.items = items
         del self.events[announced:]
 
+    def has_kept_a_time(self, saved: Mapping[str, Item]) -> bool:
+        """Whether a call has given a task the time that it already had when the tasks were saved."""
+        pairs = [(old, self.items.get(old.id, old)) for old in saved.values()]
+        return any(new.brought_forward > old.brought_forward and new.due == old.due for old, new in pairs)
+
     @property
     def running(self) -> list[str]:
         """The ids of tasks whose handlers are at work."""

@@ -373,7 +373,10 @@ class Side:
             self.oracle.go_back(before, announced)
         elif fault is not None and self.oracle.items != before:
             expected = "StorageError"
-            if not fault.after_commit:
+            if self.oracle.pauses != pauses and self.oracle.has_kept_a_time(before):
+                # S10.5: the record may be the same as before. The write is then found stored, and the pause ends.
+                way = attrs.evolve(fault, after_commit=True)
+            elif not fault.after_commit:
                 self.oracle.go_back(before, announced)
                 # A report begins its pause even if it is not stored. Only the end of a pause needs the write.
                 self.oracle.pauses |= {

@@ -18,6 +18,13 @@ from tests.generated.model.walk import HOUR, QueueWalk, go, tell, tell_stories
 pytestmark = pytest.mark.slow
 
 
+@pytest.fixture
+def walk():
+    walk = QueueWalk()
+    yield walk
+    walk.teardown()
+
+
 @pytest.mark.usefixtures("unfrozen_heap")
 def test_three_queues_and_the_clauses_agree_after_every_step():
     """S3, S4, S6, S7.2, S7.11, S10.1, S14, S18, S19.1, S19.3, S20, S22, S23, S25.5, S27.3, S27.5, S27.7.
@@ -95,71 +102,53 @@ def test_the_first_walk_that_goes_wrong_is_printed(monkeypatch, capsys):
 
 
 @pytest.mark.parametrize(("slots", "types"), [(2, ["free", "single"]), (3, ["free", "limited", "single"])])
-def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(slots, types):
+def test_a_run_that_has_waited_for_a_retry_may_start_after_a_later_task(walk, slots, types):
     """S18.3: its schedule has another type by now, so it can run beside the retry."""
-    walk = QueueWalk()
     plain = attrs.asdict(Node(name="run"))
     schedule = partial(walk.schedule, every=HOUR, holds=False, way=None)
-    steps = [
+    walk.in_turn(
         partial(walk.open, slots=slots),
         partial(walk.fail_a_run, name="s1", wanted=plain | {"type": "single"}),
         partial(schedule, name="s1", wanted=plain | {"type": "limited"}),
         partial(schedule, name="s2", wanted=plain | {"type": "free"}),
         partial(walk.let_time_pass, delta=HOUR, fault=None),
-    ]
-    try:
-        for step in steps:
-            step()
-            walk.everything_is_as_it_must_be()
+    )
 
-        oracle = walk.sides["memory"].oracle
-        assert sorted(oracle.items[one].node.type for one in oracle.running) == types
-    finally:
-        walk.teardown()
+    oracle = walk.sides["memory"].oracle
+    assert sorted(oracle.items[one].node.type for one in oracle.running) == types
 
 
 @pytest.mark.parametrize("has_just_started", [True, False])
 @pytest.mark.parametrize("stops", [True, False])
-def test_a_missed_time_runs_after_an_expired_one(has_just_started, stops):
+def test_a_missed_time_runs_after_an_expired_one(walk, has_just_started, stops):
     """S18.3."""
-    walk = QueueWalk()
     wanted = attrs.asdict(Node(name="run", expires_in=2 * HOUR))
     wait = partial(walk.let_time_pass, delta=HOUR / 4, fault=None)
-    steps = [
+    walk.in_turn(
         walk.open,
         *([] if has_just_started else [wait]),
         partial(walk.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None),
         partial(walk.set_the_clock, delta=5 * HOUR, sign=1),
         partial(walk.stop_and_start, handing_off=False, fault=None) if stops else wait,
-    ]
-    try:
-        for step in steps:
-            step()
-            walk.everything_is_as_it_must_be()
+    )
 
-        assert [task.status for task in walk.sides["memory"].records] == ["cancelled", "running", "pending"]
-    finally:
-        walk.teardown()
+    assert [task.status for task in walk.sides["memory"].records] == ["cancelled", "running", "pending"]
 
 
-def test_a_schedule_that_is_repeated_with_the_default_priority_writes_nothing():
+def test_a_schedule_that_is_repeated_with_the_default_priority_writes_nothing(walk):
     """S18.2: so the call does not meet the fault that waits for the next write."""
-    walk = QueueWalk()
     plain = attrs.asdict(Node(name="run"))
     schedule = partial(walk.schedule, name="s1", every=HOUR, holds=False)
-    try:
-        walk.open()
-        schedule(wanted=plain | {"priority": 0}, way=None)
-        walk.everything_is_as_it_must_be()
-        [before] = walk.sides["memory"].records
+    walk.open()
+    schedule(wanted=plain | {"priority": 0}, way=None)
+    walk.everything_is_as_it_must_be()
+    [before] = walk.sides["memory"].records
 
-        schedule(wanted=plain | {"priority": None}, way=Fault(times=1, after_commit=True))
-        walk.everything_is_as_it_must_be()
+    schedule(wanted=plain | {"priority": None}, way=Fault(times=1, after_commit=True))
+    walk.everything_is_as_it_must_be()
 
-        [after] = walk.sides["memory"].records
-        assert after == before
-    finally:
-        walk.teardown()
+    [after] = walk.sides["memory"].records
+    assert after == before
 
 
 def test_a_child_whose_write_is_repeated_may_start_before_a_task_of_another_queue():
@@ -184,17 +173,13 @@ def test_a_child_whose_write_is_repeated_may_start_before_a_task_of_another_queu
     [([], [1, 1, 1]), (["encrypt"], [0, 0, 1]), (["encrypt", "rotate"], [1, 1, 1])],
     ids=["plain", "encrypted later", "reencrypted"],
 )
-def test_a_program_without_a_key_adds_no_plain_extra_run_to_an_encrypted_storage(between, extra_runs):
+def test_a_program_without_a_key_adds_no_plain_extra_run_to_an_encrypted_storage(walk, between, extra_runs):
     """S6.14, S27.4: the adapter of thirteen methods does not know the keys in use, and so takes that run."""
-    walk = QueueWalk()
     run_now = Event("change while stopped", change=Move("planned", timedelta(0)))
-    try:
-        walk.open(encrypted=["later"] * 3)
-        walk.run_tree(events=[Event("schedule"), *map(Event, between), run_now])
+    walk.open(encrypted=["later"] * 3)
+    walk.run_tree(events=[Event("schedule"), *map(Event, between), run_now])
 
-        assert [len(side.records) - 1 for side in walk.sides.values()] == extra_runs
-    finally:
-        walk.teardown()
+    assert [len(side.records) - 1 for side in walk.sides.values()] == extra_runs
 
 
 def test_a_run_is_not_started_by_the_time_that_happens_to_be_now():
@@ -202,3 +187,13 @@ def test_a_run_is_not_started_by_the_time_that_happens_to_be_now():
     move = Event("change", change=Move("planned", timedelta(0), is_run_at=True))
 
     assert len(tell([Event("schedule"), move]).sides["memory"].records) == 1
+
+
+def test_a_failed_write_that_would_change_no_record_still_ends_a_pause():
+    """S10.5, S14.19."""
+    call = Event("enqueue", growth=Growth([Node(name="n0", type="function", group="g1")], ("n0",)))
+    move = Event("move throttled", way=Fault(times=1, after_commit=False))
+
+    [task] = tell([call, Event("retry after 1 h"), Event("retry group"), move]).sides["memory"].records
+
+    assert task.status == "running"

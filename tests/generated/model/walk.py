@@ -229,7 +229,7 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(events=st.integers(0, 2**32).map(lambda number: story(number, length=8)))
     def run_tree(self, events: Sequence[Event]) -> None:
         """S22, S23: calls, children, their outcomes and what an operator does, amid what the other rules have left."""
-        self._in_turn(*(partial(self._play, *event) for event in events))
+        self.in_turn(*(partial(self._play, *event) for event in events))
 
     @rule(events=st.integers(0, 2**32).map(lambda number: story_of_changes(number, length=10)))
     def change_the_mind(self, events: Sequence[Event]) -> None:
@@ -309,7 +309,7 @@ class QueueWalk(RuleBasedStateMachine):
             "purge": partial(self.purge, status="completed", way=way),
             "purge failed": partial(self.purge, status=REOPENABLE[which % 2], way=way),
             "retry": retry_parent,
-            "undo": partial(self._in_turn, cancel, partial(retry, which=parent)),
+            "undo": partial(self.in_turn, cancel, partial(retry, which=parent)),
             "fresh": partial(retry_parent, fresh=True),
             "retry leaf": retry_leaf,
             "repair upwards": partial(retry_leaf, dependents=True),
@@ -372,7 +372,7 @@ class QueueWalk(RuleBasedStateMachine):
             return
         node = Node(name="call", type="foreign", deduplication_key="foreign", priority=9)
         replace = partial(self._change, Call(node), 0, ELSEWHERE)
-        self._in_turn(
+        self.in_turn(
             lambda: self._each(partial(restart, knows_foreign=False)),
             replace,
             *([lambda: self._hold(self._pick(0, is_foreign), None, None)] if holds else []),
@@ -383,10 +383,10 @@ class QueueWalk(RuleBasedStateMachine):
     def work_off(self) -> None:
         """Take away all that keeps tasks from running, and see each one end."""
         memory = self.sides["memory"]
-        self._in_turn(*(partial(self.unschedule, name=name, way=None) for name in SCHEDULES))
-        self._in_turn(partial(self._set_gates, is_open=True))
+        self.in_turn(*(partial(self.unschedule, name=name, way=None) for name in SCHEDULES))
+        self.in_turn(partial(self._set_gates, is_open=True))
         if memory.oracle.is_paused:
-            self._in_turn(self.pause_or_resume)
+            self.in_turn(self.pause_or_resume)
         for _ in range(ROUNDS):
             active = [task for side in self.sides.values() for task in side.records if is_active(task)]
             if not active:
@@ -431,7 +431,7 @@ class QueueWalk(RuleBasedStateMachine):
             "purge and retry": [partial(self.purge, status="completed", way=None), retry],
             "delete": [partial(self.delete, which=0, way=None)],
         }
-        self._in_turn(*wait, *remedies[remedy], *wait)
+        self.in_turn(*wait, *remedies[remedy], *wait)
 
     @rule(
         parts=st.lists(options(), min_size=2, max_size=3),
@@ -451,13 +451,13 @@ class QueueWalk(RuleBasedStateMachine):
             ),
         ]
         self._enqueue(nodes, None, asked=("cleanup", "step", "job"))
-        self._in_turn(*(lambda how=how: self._finish(self._running()[-1:], how, None) for how in ends))
+        self.in_turn(*(lambda how=how: self._finish(self._running()[-1:], how, None) for how in ends))
 
     @rule(name=st.sampled_from(SCHEDULES), wanted=options())
     def fail_a_run(self, name: str, wanted: dict[str, Any]) -> None:
         """S18.3: the next run becomes due while a run waits for its retry."""
         wanted = wanted | {"most": 2, "wait": 3 * HOUR}
-        self._in_turn(
+        self.in_turn(
             partial(self.schedule, name=name, every=HOUR, wanted=wanted, holds=False, way=None),
             partial(self.let_time_pass, delta=HOUR, fault=None),
             lambda: self._finish(self._running(), "raise", None),
@@ -468,7 +468,7 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(times=st.integers(2, 3))
     def crash_repeatedly(self, times: int) -> None:
         """S7.18."""
-        self._in_turn(*[partial(self.crash, fault=None)] * times)
+        self.in_turn(*[partial(self.crash, fault=None)] * times)
 
     @precondition(lambda self: self._running())
     @rule(
@@ -483,7 +483,7 @@ class QueueWalk(RuleBasedStateMachine):
         for _ in range(2):
             if running := self._running():
                 task_id = running[which % len(running)]
-                self._in_turn(
+                self.in_turn(
                     partial(self.have_step, which=which, name="a", raises=False, fault=None),
                     partial(self.finish, which=which, how=how, fault=None),
                     *([partial(self.cancel, which=task_id, force=False, way=None)] if cancels else []),
@@ -752,7 +752,7 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(how=st.sampled_from(("return", "raise")), is_replaced=st.booleans(), fault=faults)
     def upgrade(self, how: str, is_replaced: bool, fault: Fault | None) -> None:
         """S13.21: an outdated worker stores its outcomes and claims nothing. Then it or its successor goes on."""
-        self._in_turn(
+        self.in_turn(
             lambda: self._each(lambda side: side.become_outdated()),
             partial(self.finish_all, how=how, fault=fault),
         )
@@ -762,7 +762,7 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(how=st.sampled_from(("return", "raise")), fault=faults)
     def upgrade_to_broken_code(self, how: str, fault: Fault | None) -> None:
         """S13.21: a worker that could not restart passes over the newer tasks, and leaves them as they are."""
-        self._in_turn(
+        self.in_turn(
             lambda: self._each(lambda side: side.fail_restart()),
             partial(self.finish_all, how=how, fault=fault),
             partial(self.finish_all, how="return", fault=None),
@@ -802,7 +802,7 @@ class QueueWalk(RuleBasedStateMachine):
 
         if self._running():
             self.have_step(which=0, name="a", raises=False, fault=None)
-        self._in_turn(
+        self.in_turn(
             lambda: self._each(lambda side: side.restart(None, adds_key=side.secrecy.is_wanted)),
             *(lambda how=how: self._finish(self._running()[:1], how, None) for how in ends),
             lambda: self._each(reencrypt),
@@ -818,7 +818,7 @@ class QueueWalk(RuleBasedStateMachine):
     @rule(wanted=options(), fault=faults)
     def cancel_a_run_without_a_key(self, wanted: dict[str, Any], fault: Fault | None) -> None:
         """S27.2: the next run gets the payload as it is stored."""
-        self._in_turn(partial(self.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None))
+        self.in_turn(partial(self.schedule, name="s1", every=HOUR, wanted=wanted, holds=False, way=None))
         self.cancel_without_a_key(which=self._pick(0, lambda task: task.schedule), fault=fault)
 
     @rule(which=chances, dependents=st.booleans(), fresh=st.booleans(), fault=faults)
@@ -851,7 +851,7 @@ class QueueWalk(RuleBasedStateMachine):
                 # Otherwise something has expired that it will notice later (S8.2).
                 assert [task.id for task in thirteen.records] == [task.id for task in memory.records]
 
-    def _in_turn(self, *rules: Callable[[], None]) -> None:
+    def in_turn(self, *rules: Callable[[], None]) -> None:
         self.everything_is_as_it_must_be()
         for one in rules:
             one()
