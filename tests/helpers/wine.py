@@ -1,14 +1,19 @@
 """Makes up for what Wine 8 lacks. `.ci/windows` has every process of its virtual environment import this first."""
 
+import _thread
 import _winapi
 import builtins
 import errno
 import io
 import msvcrt
 import os
+import socket
 import sys
 
 _open = io.open
+_send = socket.socket.send
+# Reentrant, because a signal handler may send too.
+_sending = _thread.RLock()
 
 
 class LockFile(io.FileIO):
@@ -33,6 +38,14 @@ def open_file(file, mode="r", buffering=-1, *more, **options):
     return _open(file, mode, buffering, *more, **options)
 
 
+def send_in_turn(self, *arguments):
+    """Wine refuses a non-blocking send while another thread sends on that socket, so asyncio can lose a wake-up."""
+    if self.getblocking():
+        return _send(self, *arguments)
+    with _sending:
+        return _send(self, *arguments)
+
+
 def refuse_symlink(*_, **__):
     """Windows refuses an ordinary user a symbolic link. Wine reports success, and makes none."""
     raise OSError(None, "A required privilege is not held by the client", None, 1314)
@@ -50,6 +63,7 @@ def parent_id():
 io.open = builtins.open = open_file
 os.symlink = refuse_symlink
 os.getppid = parent_id
+socket.socket.send = send_in_turn
 
 # Either would crash the process, and the standard library can do without them.
 sys.modules["_wmi"] = None
