@@ -1,10 +1,10 @@
-"""Checks the arguments of `run` and `plan`."""
+"""Checks the arguments of `run`, `run_each` and `plan`."""
 
 from __future__ import annotations
 
 import inspect
 import math
-from collections.abc import Iterator, Mapping, Sequence, ValuesView
+from collections.abc import Iterable, Iterator, Mapping, Sequence, ValuesView
 from typing import Any
 
 from durable_queue._util.checks import check_count, check_keywords, check_kind
@@ -32,8 +32,33 @@ def checked_storage(
 ) -> tuple[QueueStorage, str]:
     """Raise for a wrong argument of the function `verb`, and return what `storage_for` does."""
     _check_call(verb, call)
-    _check_options(verb, fresh, give_up_after, progress, options)
+    check_kind(fresh, bool, "fresh", "a bool")
+    _check_options(verb, "fresh", give_up_after, progress, options)
     return storage_for(storage, [call] if isinstance(call, Call) else call)
+
+
+def checked_storage_for_rows(
+    calls: object,
+    storage: object,
+    *,
+    ahead: object,
+    give_up_after: object,
+    progress: object,
+    options: Mapping[str, Any],
+) -> tuple[QueueStorage, str]:
+    """Do what `checked_storage` does, for `run_each`."""
+    if isinstance(calls, Call | Output | str | bytes) or not isinstance(calls, Iterable):
+        raise TypeError(
+            f"run_each takes an iterable of calls, not {type(calls).__name__}; "
+            "write run_each((function.bind(row) for row in rows), ...)"
+        )
+    if "fresh" in options:
+        raise TypeError("run_each takes no fresh, because each start begins anew and keeps only the cache")
+    if ahead is not None:
+        # It has to read one call more than it yields, to know when to close the storage.
+        check_count(ahead, "ahead", at_least=2)
+    _check_options("run_each", "ahead", give_up_after, progress, options)
+    return storage_for(storage, [])
 
 
 def _check_call(verb: str, call: object) -> None:
@@ -48,6 +73,7 @@ def _check_call(verb: str, call: object) -> None:
     if isinstance(call, Iterator | set | ValuesView):
         raise TypeError(
             f"{verb} takes a call or a list, not {type(call).__name__}; write {verb}(list(...), ...)"
+            + (", or use run_each" if verb == "run" else "")
         )
     if isinstance(call, Output):
         raise TypeError(
@@ -64,9 +90,8 @@ def _check_call(verb: str, call: object) -> None:
 
 
 def _check_options(
-    verb: str, fresh: object, give_up_after: object, progress: object, options: Mapping[str, Any]
+    verb: str, own_option: str, give_up_after: object, progress: object, options: Mapping[str, Any]
 ) -> None:
-    check_kind(fresh, bool, "fresh", "a bool")
     if give_up_after not in (None, math.inf):
         check_count(give_up_after, "give_up_after", at_least=1)
     if not (progress is None or isinstance(progress, bool) or callable(progress)):
@@ -76,4 +101,4 @@ def _check_options(
             raise TypeError(f"{verb} takes no {name}, because {reason}")
     if given := options.keys() - _REFUSED_OPTIONS.keys():
         of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
-        check_keywords(given, {"fresh", "give_up_after", "progress", *of_queue}, verb)
+        check_keywords(given, {own_option, "give_up_after", "progress", *of_queue}, verb)

@@ -25,7 +25,7 @@ def register_functions(queue: BlockingQueue, registry: Registry, calls: Sequence
     import functions that this run does not use.
     """
     own = list(
-        dict.fromkeys(one.function for one in _calls_in(calls) if isinstance(one.function, Declaration))
+        dict.fromkeys(one.function for one in calls_in(calls) if isinstance(one.function, Declaration))
     )
     forms: dict[Declaration, list[Any]] = {declaration: [] for declaration in own}
     for declaration, function in (found for one in own for found in _functions_beside(one)):
@@ -46,7 +46,7 @@ def register_functions(queue: BlockingQueue, registry: Registry, calls: Sequence
 def capabilities_for(items: Sequence[Call[Any] | Output]) -> Capability:
     """Return what some calls or outputs need of a storage, as far as that is known before their functions run."""
     needed, used = Capability.NONE, list[object](items)
-    for call in _calls_in([source_of(item)[0] if isinstance(item, Output) else item for item in items]):
+    for call in calls_in([source_of(item)[0] if isinstance(item, Output) else item for item in items]):
         options = call.function.options if isinstance(call.function, Declaration) else {}
         if options.get("cache") or options.get("cache_by"):
             needed |= Capability.CACHE
@@ -55,7 +55,7 @@ def capabilities_for(items: Sequence[Call[Any] | Output]) -> Capability:
     return needed | Capability.CHILDREN if has_default else needed
 
 
-def _calls_in(given: Sequence[Call[Any]]) -> Iterator[Call[Any]]:
+def calls_in(given: Sequence[Call[Any]]) -> Iterator[Call[Any]]:
     """Yield some calls, and then the calls whose outputs they take at any depth."""
     calls, seen = list(given), set(given)
     for one in calls:

@@ -158,9 +158,10 @@ def advice(*, needs_manual_retry: bool) -> str:
     return "Fix the cause, and run the script again."
 
 
-def interrupted(running: int) -> str:
-    """Return the line after the first Ctrl+C."""
-    return f"Waiting for {describe_count(running, 'running task')}. Press Ctrl+C again to stop at once."
+def interrupted(running: int, *, is_ctrl_c: bool = True) -> str:
+    """Return the line after the first Ctrl+C, or after `run_each` has been left in another way."""
+    again = " again" if is_ctrl_c else ""
+    return f"Waiting for {describe_count(running, 'running task')}. Press Ctrl+C{again} to stop at once."
 
 
 def summary(counts: Mapping[TaskStatus, int], hits: int) -> str:

@@ -10,7 +10,7 @@ import hashlib
 import json
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
@@ -122,11 +122,16 @@ class Record:
         return json.dumps({"with_cache_by": self.with_cache_by}) if self.with_cache_by else None
 
 
-def with_cache_by_in(root: StoredTask) -> list[str]:
-    """Return `Record.with_cache_by`, also for a run that has returned."""
+def lasting_in(holder: StoredTask) -> dict[str, Any]:
+    """Return the entry of a root, also of a run that has returned, or that of the record of `run_each`."""
     with suppress(KeyError, TypeError, ValueError):
-        return list(json.loads(root.metadata[OWN_METADATA])["with_cache_by"])
-    return []
+        return dict(json.loads(holder.metadata[OWN_METADATA]))
+    return {}
+
+
+def with_cache_by_in(holder: StoredTask) -> list[str]:
+    """Return the functions that have had `cache_by`, according to such an entry."""
+    return list(lasting_in(holder).get("with_cache_by", ()))
 
 
 def record_in(root: StoredTask) -> Record | None:
