@@ -12,6 +12,7 @@ from durable_queue._engine.caching.sentences import listed
 from durable_queue._engine.notices import Notice
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._operator.display import describe_count, describe_time, label, short_id, visible
+from durable_queue._states import Consumer
 from durable_queue._util.storage_faults import advice_on_fault, fault_of, with_cause
 from durable_queue.errors import QueueInUseError, QueueStateError, StorageError
 from durable_queue.script._marks import LIST, ROOT_KEY
@@ -198,11 +199,15 @@ class Messages:
             "has not made. Give run a file or a schema of its own"
         )
 
-    def in_use(self, consumer: object) -> QueueInUseError:
+    def in_use(self, consumer: Consumer | None) -> QueueInUseError:
         """Return the error for a storage that another queue consumes; `consumer` is None if that one is unknown."""
+        is_here = consumer is not None and consumer.pid == os.getpid()
+        advice = (
+            "A run_each holds it until its last result, or until its generator is closed. " if is_here else ""
+        )
         return QueueInUseError(
             f"this storage is in use by {consumer or 'another queue'}, and a storage holds one run at a time. "
-            "Wait until that has ended, or give this run a file or a schema of its own"
+            f"{advice}Wait until that has ended, or give this run a file or a schema of its own"
         )
 
     def other_run(self, root: StoredTask, kept: str, where: str) -> QueueStateError:

@@ -35,7 +35,7 @@ print("returned", run(calls, "state.db", fresh="fresh" in sys.argv))
 
 FILMS = """
 import sys
-from durable_queue import TaskContext, plan, run, task
+from durable_queue import TaskContext, plan, run, run_each, task
 
 PROGRAM = '''
 if [ -e log ]; then echo second >> log; exit; fi
@@ -48,7 +48,10 @@ def convert(film: str) -> str:
     with TaskContext.current().popen(["sh", "-c", PROGRAM], grace=60):
         return film
 
-(plan if "plan" in sys.argv else run)([convert.bind("film")], "state.db", fresh="fresh" in sys.argv)
+if "each" in sys.argv:
+    list(run_each([convert.bind("film")], "state.db"))
+else:
+    (plan if "plan" in sys.argv else run)([convert.bind("film")], "state.db", fresh="fresh" in sys.argv)
 """
 
 
@@ -87,13 +90,15 @@ def test_output_or_does_not_let_a_later_run_repeat_an_interrupted_payment(form, 
 
 
 @not_on_windows("the test needs a shell, and the locks of programs")
-@pytest.mark.parametrize("arguments", [[], ["fresh"]])
-def test_a_new_beginning_waits_for_the_programs_of_the_last_run(arguments):
+@pytest.mark.parametrize(
+    ("before", "arguments"), [([], []), ([], ["fresh"]), (["each"], ["each"]), (["each"], [])]
+)
+def test_a_new_beginning_waits_for_the_programs_of_the_last_run(before, arguments):
     """S34.3: a plan starts no program, so it does not wait."""
     Path("films.py").write_text(FILMS)
     log = Path("log")
     try:
-        with subprocess.Popen([sys.executable, "films.py"]) as first:
+        with subprocess.Popen([sys.executable, "films.py", *before]) as first:
             until(log.exists)
             first.kill()
         assert python("films.py", "plan").returncode == 0

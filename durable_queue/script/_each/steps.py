@@ -60,6 +60,7 @@ class Steps:
 
     def enqueue(self, rows: Sequence[Row]) -> None:
         """Store the tasks of some rows as one step."""
+        self._beginning.note_registrations()
         mark = f"{marks.EACH} {next(self._numbers)}"
         calls = [row.call for row in rows]
         ids = self._parts.waiting.patiently(

@@ -195,11 +195,12 @@ def trees(stage: Stage) -> bool:
 
 
 def scripts(stage: Stage) -> bool:
-    """Kill scripts at each write: with cached functions, with a list, with batches, and with payments and mails."""
+    """Kill scripts at each write: with cached functions, a list, batches, `run_each`, and payments and mails."""
     python = sys.executable, "-m"
     has_passed = stage.command(*python, "tests.stress.torture.script_sweep")
     has_passed &= stage.command(*python, "tests.stress.torture.script_list_sweep")
     has_passed &= stage.command(*python, "tests.stress.torture.script_batch_sweep")
+    has_passed &= stage.command(*python, "tests.stress.torture.script_each_sweep")
     return stage.command(*python, "tests.stress.torture.script_payments_sweep") and has_passed
 
 

@@ -47,3 +47,8 @@ def test_a_list_that_changes_between_kills_keeps_its_results_and_keys(tmp_path):
 def test_a_batched_script_that_is_killed_at_a_write_gives_the_plain_results(tmp_path):
     """S35.1, S35.8, S35.10, S30.17: no completed item is called again, and no uncached item gets a second key."""
     sweep("script_batch_sweep", tmp_path, every=17)
+
+
+def test_run_each_that_is_killed_at_a_write_gives_the_plain_results(tmp_path):
+    """S30.30: at most one call a slot is repeated, also with batches and `cache_by`."""
+    sweep("script_each_sweep", tmp_path, every=11)
