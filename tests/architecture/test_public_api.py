@@ -36,7 +36,7 @@ DURABLE_QUEUE = {
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
     *("Consumer", "Preview", "TaskPostponed", "Task", "TaskEvent", "TaskFailedError"),
     *("Call", "TaskFunction", "TaskId", "task", "batched", "run"),
-    *("RetryAfter", "plan", "RunPlan", "FunctionPlan"),
+    *("run_each", "RetryAfter", "plan", "RunPlan", "FunctionPlan"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from operator import length_hint
-from time import monotonic
 from typing import Any
 
 from durable_queue._engine.drafting import Drafter, Drafting
 from durable_queue._engine.methods.enqueue import listed_nodes
 from durable_queue.calls import Call, Output, source_of
+from durable_queue.clock import SystemQueueClock
 from durable_queue.script import _marks as marks
 from durable_queue.script._each.fitness import HAS_KEY, Fitness
 from durable_queue.script._functions import calls_in, register_functions
@@ -53,6 +53,7 @@ class Reader:
     def take(self, most: int) -> list[Row]:
         """Return the next rows. There are fewer than `most` at the end, and if they come slowly."""
         rows: list[Row] = []
+        monotonic = SystemQueueClock().monotonic
         until = monotonic() + TICK
         try:
             while len(rows) < most and not self.is_at_end:

@@ -37,11 +37,13 @@ class Window:
     Attributes:
         rows: oldest first. The caller takes them out.
         hits: how many rows the cache has answered without a task.
+        with_results: the functions of those rows. The caller adds the functions whose tasks have completed.
     """
 
     def __init__(self, reader: Reader, steps: Steps, parts: Parts, *, ahead: int | None, slots: int) -> None:
         self.rows: deque[Row] = deque()
         self.hits = 0
+        self.with_results: set[str] = set()
         self._reader, self._steps, self._parts = reader, steps, parts
         self._ahead, self._slots = ahead, slots
         self._size = 0
@@ -93,6 +95,7 @@ class Window:
                     functions.add(row.draft.type)
                 del row.draft
             self.hits += len(known)
+            self.with_results |= functions
             is_idle &= len(known) == len(some)
             for function in filter(parts.streaks.trusts_hits, functions):
                 parts.internals.in_loop(partial(parts.streaks.note_success, function))
