@@ -44,7 +44,7 @@ class Parts:
         self.streaks = Streaks(give_up_after, self.internals)
         if self.streaks.may_give_up:
             self.internals.call_after_attempts(self.streaks.note_outcome)
-        self._has_explained_wait = False
+        self._explained_rank = -1
 
     def check_before_start(self) -> None:
         """Raise if the storage is the queue of an application."""
@@ -68,6 +68,11 @@ class Parts:
 
     def explain_wait(self, task: StoredTask) -> None:
         """Say once why nothing runs, so that a long wait does not look like a hang."""
-        if not self._has_explained_wait and task.hand_off_reference is None:
-            self._has_explained_wait = True
+        # Of several rates, each is explained. Otherwise a wait for the next day would seem to end within a minute.
+        task_type = self.registry.types.get(task.type)
+        periods = sorted(limit.per.total_seconds() for limit in task_type.rate_limits) if task_type else []
+        left = self.internals.limiter.seconds_left() or 0
+        rank = sum(period < left for period in periods[:-1])
+        if rank > self._explained_rank and task.hand_off_reference is None:
+            self._explained_rank = rank
             say(explanation_of(task, self.queue))

@@ -116,7 +116,7 @@ def _options(function: Function) -> dict:
         "retry_policy": RetryPolicy.fixed(max_attempts=100, delay=RETRY_DELAY),
         "retry_if": lambda error: isinstance(error, ConnectionError),
         "max_concurrent": function.max_concurrent,
-        "rate_limit": function.rate,
+        "rate_limit": function.rates or None,
         "limit_by": (lambda text: host_of(text)) if function.by_host else None,  # noqa: PLW0108 - it names the parameter
         "cache": function.cache == "cache",
         "cache_by": (lambda text, model: f"{text} {model}") if function.cache == "cache_by" else None,

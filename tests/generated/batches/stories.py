@@ -43,7 +43,7 @@ class Function(NamedTuple):
     waits: bool
     cache: str | None
     max_concurrent: int | None
-    rate: RateLimit | None
+    rates: tuple[RateLimit, ...]
     by_host: bool
     host_rate: RateLimit | None
     child: str
@@ -116,6 +116,7 @@ class Story:
     def _function(self, name: str, child: str) -> Function:
         rates = None, None, None, RateLimit(1, per=2), RateLimit(3, per=5)
         max_concurrent, rate = self._one(None, None, 1, 2), self._one(*rates)
+        second_rate = Random(f"rates {self.seed} {name}").choice([(), (RateLimit(4, per=12),)])
         return Function(
             name,
             form=self._one("coroutine", "coroutine", "method", "plain"),
@@ -125,7 +126,7 @@ class Story:
             waits=self._one(False, True, True),
             cache=self._one(None, None, None, "cache", "cache_by"),
             max_concurrent=max_concurrent,
-            rate=rate,
+            rates=(rate, *second_rate) if rate else (),
             by_host=bool(max_concurrent or rate) and self._one(False, True),
             host_rate=self._one(*rates),
             child=child,

@@ -186,8 +186,8 @@ class Witness:
         self.demand(len(set(groups)) == len(groups), "S35.3 one task of each ordered group", self._open)
         is_paused = self._clock.monotonic() < self._paused_until[call.life, call.limited]
         self.demand(not is_paused, "S14.16 no call during a pause", call)
-        if function.rate:
-            self._judge_rate(call, function.rate, ("own", call.limited))
+        for rate in function.rates:
+            self._judge_rate(call, rate, ("own", rate, call.limited))
         if function.host_rate:
             self._judge_rate(call, function.host_rate, ("host", function.name, *self._rate_keys(call)))
 

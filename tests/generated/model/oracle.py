@@ -23,8 +23,8 @@ ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 REOPENABLE = ("failed", "cancelled")
 MOST_INTERRUPTIONS = 3
 
-POSTPONEMENT = RATE_SPAN = timedelta(hours=2)
-RATE = 2
+POSTPONEMENT = timedelta(hours=2)
+RATES = {timedelta(hours=2): 2, timedelta(hours=6): 3}
 
 
 class RefusedError(Exception):
@@ -269,7 +269,7 @@ class Oracle:
     def next_moment(self) -> datetime | None:
         """Return when something may happen next by itself."""
         times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
-        times += [self.now + (start + RATE_SPAN - self.elapsed) for start in self._rated_starts]
+        times += [self.now + (start + span - self.elapsed) for start in self._rated_starts for span in RATES]
         times += [self._end_of(pause) for pause in self.pauses.values()]
         times += [self.now + (self._makes_up_from - self.elapsed)] if self._after_expired else []
         return min((time for time in times if time is not None and time > self.now), default=None)
@@ -1323,8 +1323,9 @@ class Oracle:
             return node.lane is None or all(self.items[one].node.lane != node.lane for one in self.running)
         if type_ == "single":
             return self.is_gate_open and all(self.items[one].node.type != type_ for one in self.running)
-        return (
-            type_ != "rated" or sum(self.elapsed - start < RATE_SPAN for start in self._rated_starts) < RATE
+        return type_ != "rated" or all(
+            sum(self.elapsed - start < span for start in self._rated_starts) < most
+            for span, most in RATES.items()
         )
 
     def _cancel(self, items: Sequence[Item], below: Collection[str] = (), *, force: bool) -> None:

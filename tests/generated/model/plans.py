@@ -47,8 +47,8 @@ class Node:
     """One task.
 
     Attributes:
-        type: free; single, of which one runs at a time while the gate is open; rated, of which `RATE` start within
-            `RATE_SPAN`; function; limited, a function of which one runs at a time in each lane; or once, a function
+        type: free; single, of which one runs at a time while the gate is open; rated, which starts as often as
+            `RATES` allow; function; limited, a function of which one runs at a time in each lane; or once, a function
             with ``rerun_interrupted=False``. The type foreign is like free, but some consumers lack it.
         version: the number of the call, if its arguments are to differ from those of all others.
         lane: what `limit_by` returns.

@@ -47,7 +47,8 @@ def test_a_shared_limit_and_the_defaults_hold_for_a_task_that_the_worker_has_not
 def test_a_default_limit_counts_for_each_function(project):
     """S31.3."""
     project.configure(
-        "import durable_queue; OPTIONS['defaults'] = {'rate_limit': durable_queue.RateLimit(1, per=3600)}"
+        "from durable_queue import RateLimit; "
+        "OPTIONS['defaults'] = {'rate_limit': [RateLimit(5, per=1), RateLimit(1, per=3600)]}"
     )
     first, second, other = project.value(
         "[one.enqueue('ada').id for one in (jobs.echo, jobs.echo, jobs.add_user)]"

@@ -197,6 +197,9 @@ def seconds(queue: BlockingQueue) -> None:
     assert_type(ScheduleRule(name="rule", every=5).every, timedelta | None)
     assert_type(RetryPolicy(kind="fixed", initial_delay=5, max_delay=5).initial_delay, timedelta)
     RateLimit(1, per="5")  # error
+    queue.register(Mail, send, rate_limit=[RateLimit(1, per=5), RateLimit(9, per=60)])
+    task(rate_limit=(RateLimit(1, per=5), RateLimit(9, per=60)))
+    queue.register(Mail, send, rate_limit=[5])  # error
 
 
 class OwnClock(QueueClock):
