@@ -182,6 +182,7 @@ SIGNATURES = {
     SqliteEnqueuer.enqueue_chain: "tasks, **options",
     SqliteEnqueuer.enqueue_graph: "graph, *, key, group",
     SqliteQueueStorage.compact: "",
+    SqliteQueueStorage.share_syncs: "may_be_lost",
     SqliteQueueStorage.open: "path, *, synchronous, shared",
     SqliteQueueStorage.__init__: "path, *, synchronous, shared",
     QueueStorage.save: "task",
