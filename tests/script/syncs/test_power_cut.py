@@ -23,7 +23,8 @@ pytestmark = [
 ]
 
 QUICK = ["cached"] * 4
-MIXED = [*QUICK, "plain", *QUICK, "mail", *["together"] * 4, "once", *QUICK, "mail", "plain"]
+# Twice, because the first result of each function changes the record of the run, and is synced for that reason.
+MIXED = [*QUICK, "plain", "cached", "mail", *["together"] * 4, "once", "cached"] * 2 + ["plain"]
 NAMES = {"run": MIXED, "run_each": [name for name in MIXED if name not in ("plain", "once")]}
 
 
