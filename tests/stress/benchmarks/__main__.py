@@ -17,6 +17,7 @@ MODULES = (
     "everyday",
     "costs",
     "scripts",
+    "small_calls",
     "short_commands",
     "throughput",
     "flexiq",

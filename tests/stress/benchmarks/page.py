@@ -10,7 +10,7 @@ from tests.stress.benchmarks import report
 from tests.stress.benchmarks.measuring import ROOT, Table
 
 PATHS: Final = (ROOT / "docs/explanation/performance.md", ROOT / "docs/maintainers/benchmarks.md")
-SEPARATE: Final = ("short_commands", "flexiq", "batches")
+SEPARATE: Final = ("small_calls", "short_commands", "flexiq", "batches")
 """The tables that may come from a run of their own. Each bears the name of its module, and then says its machine."""
 
 SECTIONS: Final = (

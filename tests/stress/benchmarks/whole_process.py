@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import time
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -48,13 +49,19 @@ def environment(home: Path) -> dict[str, str]:
     return variables
 
 
-def run_script(script: Path, *arguments: str) -> tuple[Cost, str]:
+def run_script(script: Path, *arguments: str, variables: Mapping[str, str] | None = None) -> tuple[Cost, str]:
     """Run a script that ends with `TELL_MEMORY` in its folder, and return its cost and what it has printed.
+
+    Args:
+        script: its file.
+        arguments: those of its command line.
+        variables: further ones for its environment.
 
     Raises:
         RuntimeError: it has failed.
     """
-    command, variables = [sys.executable, script.name, *arguments], environment(script.parent.resolve())
+    command = [sys.executable, script.name, *arguments]
+    variables = {**environment(script.parent.resolve()), **(variables or {})}
     # Otherwise the first commit would wait for the files that were written before the script began.
     os.sync()
     began = time.perf_counter()
