@@ -1,4 +1,4 @@
-# `make` alone lists the targets. Another Python: `make test PYTHON=python3.12`.
+# `make` alone lists the targets. Another Python: `make test PYTHON=python3.15`.
 
 PYTHON ?= python3
 VENV ?= .venv
@@ -9,7 +9,7 @@ SECONDS ?= 60
 # Each worker collects all tests, which pays for more than four only with the slow ones. Many of those wait for processes.
 WORKERS ?= $(shell $(PYTHON) -c "import os; print($(if $(filter test,$@),min,max)(4, os.cpu_count() or 1))")
 BIN := $(VENV)/bin
-# With the flags, because a free-threaded build (3.14t) needs an environment of its own.
+# With the flags, because a free-threaded build (3.15t) needs an environment of its own.
 TELL_VERSION := -c "import sys; print('%d.%d' % sys.version_info[:2] + getattr(sys, 'abiflags', ''))"
 VERSION := $(shell $(PYTHON) $(TELL_VERSION) 2>/dev/null || echo missing)
 # tests/conftest.py orders the files.
@@ -112,9 +112,9 @@ clean: ## Remove what was built, installed and cached here
 	rm -rf $(VENV) $(BENCH_VENV) $(AUDIT_VENV) .venv-windows $(DIST) build run-demo *.egg-info .cache .import_linter_cache .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
 $(VENV)/.made-by-$(VERSION) $(BENCH_VENV)/.made-by-$(VERSION) $(AUDIT_VENV)/.made-by-$(VERSION):
-	@$(PYTHON) -c "import sys; sys.exit(sys.version_info < (3, 11))" || { \
-		echo "durable_queue needs Python 3.11 or newer; '$(PYTHON)' is: $(VERSION)."; \
-		echo "Name another one, for example: make $(MAKECMDGOALS) PYTHON=python3.12"; exit 1; }
+	@$(PYTHON) -c "import sys; sys.exit(sys.version_info < (3, 15))" || { \
+		echo "durable_queue needs Python 3.15 or newer; '$(PYTHON)' is: $(VERSION)."; \
+		echo "Name another one, for example: make $(MAKECMDGOALS) PYTHON=python3.15"; exit 1; }
 	@test "$$($(@D)/bin/python $(TELL_VERSION) 2>&1)" = "$(VERSION)" \
 		|| $(PYTHON) -m venv --clear $(@D)
 	@touch $@

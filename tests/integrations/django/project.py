@@ -19,7 +19,8 @@ from tests.helpers.waiting import DEADLINE, until
 from tests.storage.postgres.server import USER
 
 _GUNICORN = "python -m gunicorn --no-control-socket --bind 127.0.0.1:{port} --workers 2"
-_UWSGI = "uwsgi --http-socket 127.0.0.1:{port} --module mysite.wsgi"
+# In a compiled uWSGI, `sys.executable` is not Python. The option makes that so for the wheel too.
+_UWSGI = "uwsgi --http-socket 127.0.0.1:{port} --module mysite.wsgi --py-sys-executable /bin/false"
 SERVERS = {
     "runserver": "python manage.py runserver 127.0.0.1:{port}",
     "runserver --noreload": "python manage.py runserver --noreload 127.0.0.1:{port}",
