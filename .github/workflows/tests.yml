@@ -13,7 +13,6 @@ jobs:
       fail-fast: false
       matrix:
         system: [ubuntu-latest, macos-latest, windows-latest]
-        python: ["3.11", "3.14"]
     runs-on: ${{ matrix.system }}
     timeout-minutes: 90
     defaults:
@@ -29,7 +28,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
           # A patch release can change the bytecode, which the cache reads.
           check-latest: true
       - name: Install into a virtual environment
