@@ -30,8 +30,8 @@ T_co = TypeVar("T_co", covariant=True)
 _Default = TypeVar("_Default")
 
 _NO_OPTIONS: Mapping[str, Any] = {}
-# By name, because defining a task function must not load pathlib. Python 3.13 has the classes in a submodule.
-_PATHS = {(module, name) for module in ("pathlib", "pathlib._local") for name in ("PosixPath", "WindowsPath")}
+# By name, because defining a task function must not load pathlib.
+_PATHS = {("pathlib", "PosixPath"), ("pathlib", "WindowsPath")}
 
 
 class TaskId(PlainString, Generic[T_co]):
@@ -171,8 +171,8 @@ def snapshot(value: Any) -> Any:
     if kind in SCALARS:
         return value
     try:
-        # A path cannot change. But on Python 3.11 `with_name("./a")` makes one that only its copy normalizes.
-        return kind(value) if (kind.__module__, kind.__name__) in _PATHS else deepcopy(value)
+        # A path cannot change.
+        return value if (kind.__module__, kind.__name__) in _PATHS else deepcopy(value)
     except Exception:  # noqa: BLE001 - if it cannot be stored either, the error then says where and why
         return value
 

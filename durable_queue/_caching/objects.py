@@ -22,7 +22,7 @@ _LAZY_IMPORT = getattr(types, "LazyImportType", None)
 _COLLECTIONS: tuple[Any, ...] = (list, tuple, deque, set, frozenset)
 
 FROZEN_DICT: tuple[Any, ...] = tuple(filter(None, [getattr(builtins, "frozendict", None)]))
-"""That class, from Python 3.15 on."""
+"""That class. Python 3.14 lacks it and lazy imports, and `.ci/windows` may have to test with that Python."""
 
 MAPPINGS: tuple[Any, ...] = (dict, MappingProxyType, *FROZEN_DICT)
 
@@ -106,7 +106,7 @@ def items_of(value: object) -> list[object]:
 
 
 def imported(value: Any) -> Any:
-    """Return what a lazy import of Python 3.15 stands for, and any other value as it is."""
+    """Return what a lazy import stands for, and any other value as it is."""
     return value.resolve() if type(value) is _LAZY_IMPORT else value
 
 
@@ -123,7 +123,7 @@ def cells_of(function: FunctionType) -> dict[str, Any]:
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # The variable has no value yet.
             cells[name] = cell.cell_contents
-    # From Python 3.14 on, annotations get the raw body of their class, with its line number.
+    # Annotations get the raw body of their class, with its line number.
     cells.pop("__classdict__", None)
     if module_of_function(function) == "durable_queue.functions":
         # The wrapper that `task` makes knows whether its function is cached, which changes no result.

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime, timedelta
 from typing import Any
@@ -127,7 +126,7 @@ def is_coroutine_function(function: Callable[..., Any]) -> bool:
 
     A plain function that returns a coroutine cannot be detected without calling it.
     """
-    return _is_kind(function, _is_coroutine)
+    return _is_kind(function, inspect.iscoroutinefunction)
 
 
 def is_generator_function(function: Any) -> bool:
@@ -142,15 +141,6 @@ def _is_kind(function: Any, is_it: Callable[[Any], bool]) -> bool:
         function = function.func
     # Look on the type: calling a class creates an instance and does not run its `__call__`.
     return is_it(function) or is_it(getattr(type(function), "__call__", None))  # noqa: B004 - inspects the method
-
-
-def _is_coroutine(function: Any) -> bool:
-    # Python 3.11 has no `inspect.markcoroutinefunction`; libraries mark plain functions for asyncio instead.
-    if sys.version_info < (3, 12) and "asyncio" in sys.modules:
-        import asyncio  # noqa: PLC0415 - slow to load, and no function has its mark before it is loaded
-
-        return asyncio.iscoroutinefunction(function)
-    return inspect.iscoroutinefunction(function)
 
 
 def check_count(value: object, what: str, *, at_least: int, at_most: int | None = None) -> None:

@@ -8,7 +8,7 @@ try:
     import django.tasks  # noqa: F401 - for the message
 except ImportError as error:
     raise ImportError(
-        "the backend needs Django 6.0 and Python 3.12, or newer ones; in this environment, run: "
+        "the backend needs Django 6.0 or newer; in this environment, run: "
         'pip install "durable-queue[django]". That upgrades an older Django. To keep yours, follow '
         '"Django 5.2 and older" in docs/how-to/web-frameworks.md'
     ) from error

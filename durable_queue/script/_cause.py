@@ -24,7 +24,7 @@ class _LastNote(str):  # noqa: SLOT000 - it has attributes
     cause = text = ""
 
     def __str__(self) -> str:
-        uncaught = getattr(sys, "last_exc", None) or getattr(sys, "last_value", None)
+        uncaught = getattr(sys, "last_exc", None)
         is_uncaught = any(note is self for note in getattr(uncaught, "__notes__", ()))
         return self + f"\n{self.cause}{self.text if is_uncaught else ''}"
 

@@ -38,7 +38,6 @@ from durable_queue.serialization._pydantic import all_marks, field_infos, is_mod
 
 _T = TypeVar("_T")
 
-# Python has it since 3.13; before, typing_extensions has one of its own.
 _READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
 
 
@@ -94,7 +93,7 @@ def is_named_tuple(kind: Any) -> bool:
 
 
 def is_typed_dict(kind: Any) -> bool:
-    # Those of typing_extensions too, which typing does not know before Python 3.13.
+    # Those of typing_extensions too, which `typing.is_typeddict` may not know.
     return hasattr(origin_of(kind), "__required_keys__")
 
 
@@ -354,7 +353,6 @@ def with_arguments_of(base: Any, subclass: type) -> Any:
 def _variables(kind: Any) -> dict[Any, Any]:
     """Return what each type variable of a generic stands for: its argument, its default, or itself."""
     parameters = getattr(origin_of(kind), "__parameters__", ())
-    # Type variables have defaults since Python 3.13, and in typing_extensions.
     unfilled = {
         each: each.__default__ if getattr(each, "has_default", bool)() else each for each in parameters
     }

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -29,8 +28,6 @@ PUBLIC_MODULES = {
     name for name in MODULES if "._" not in name and not name.startswith("durable_queue.django.")
 }
 NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "django", "postgres", "telemetry", "web")}
-TOO_NEW = {"durable_queue.django"} if sys.version_info < (3, 12) else set()
-"""The modules whose extra has nothing for this Python."""
 
 _RELEASED = Path(__file__).with_name("released_names.txt").read_text("utf-8")
 RELEASED = {

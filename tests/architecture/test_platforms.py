@@ -1,14 +1,12 @@
 """What has to hold for systems and Python versions that the suite is not running on."""
 
-import ast
-import re
 import runpy
 import sys
 
 import pytest
 
 import durable_queue_sqlite
-from tests.architecture.sources import MODULES, ROOT, files
+from tests.architecture.sources import ROOT
 from tests.helpers.platforms import not_on_windows
 from tests.storage.sqlite.support import run_python
 
@@ -50,7 +48,6 @@ def test_every_test_module_can_be_imported_without_what_windows_lacks():
 
 @not_on_windows("it loads modules for POSIX")
 def test_android_has_the_locks_and_sockets_of_linux(monkeypatch):
-    """Python calls it "android" from 3.13 on."""
     folder = durable_queue_sqlite.__path__[0]
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", "android")
@@ -58,17 +55,3 @@ def test_android_has_the_locks_and_sockets_of_linux(monkeypatch):
 
     assert locks["ABI"] == locks["ABIS"]["linux"]
     assert sockets["HAS_ABSTRACT_NAMES"]
-
-
-def test_no_statement_numbers_its_parameters():
-    """Python 3.12.0 to 3.12.3 warn about ``?1``, and where warnings are errors no storage would open."""
-    sources = [file.read_text("utf-8") for file in (*MODULES.values(), *files("docs"))]
-    tree = ast.parse("\n".join(source for source in sources if re.search(r"\?\d", source)))
-    prose = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
-    texts = [
-        node.value
-        for node in ast.walk(tree)
-        if isinstance(node, ast.Constant) and isinstance(node.value, str) and id(node) not in prose
-    ]
-
-    assert [text for text in texts if re.search(r"\?\d", text)] == []

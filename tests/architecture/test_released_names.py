@@ -5,7 +5,7 @@ from importlib import import_module
 
 import pytest
 
-from tests.architecture.sources import NEED_EXTRAS, RELEASED, ROOT, TOO_NEW
+from tests.architecture.sources import NEED_EXTRAS, RELEASED, ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
     "modules",
     [
         RELEASED.keys() - NEED_EXTRAS,
-        pytest.param(RELEASED.keys() & (NEED_EXTRAS - TOO_NEW), marks=pytest.mark.integration),
+        pytest.param(RELEASED.keys() & NEED_EXTRAS, marks=pytest.mark.integration),
     ],
     ids=["without extras", "with extras"],
 )

@@ -1,16 +1,11 @@
 """The processes of a Django site overlap in a deployment, so the releases since 0.6.0 run each other's tasks."""
 
-import sys
 
 import pytest
 
 from tests.compat.releases import BOTH_WAYS, run_program
 
-pytestmark = [
-    pytest.mark.integration,
-    pytest.mark.slow,
-    pytest.mark.skipif(sys.version_info < (3, 12), reason="Django 6 needs Python 3.12"),
-]
+pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
 @pytest.mark.parametrize(("view", "worker"), BOTH_WAYS)

@@ -105,7 +105,7 @@ def once(files):
     "upload_folder.py",
     expected=[
         r"task '\w+' of type '(send' failed .*: HTTPError|pack' failed .*: \w+Error) at .*",
-        # Python 3.14 has this hidden warning for each refusal that urlopen raises.
+        # Python has this hidden warning for each refusal that urlopen raises.
         r"(?s).*ResourceWarning: Implicitly cleaning up <HTTPError .*",
     ],
 )

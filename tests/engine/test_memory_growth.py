@@ -22,9 +22,7 @@ def peak():
 
     def measure():
         size = tracemalloc.get_traced_memory()[1]
-        # `clear_traces` would do the same, but it hangs in Python 3.12 for Windows.
-        tracemalloc.stop()
-        tracemalloc.start()
+        tracemalloc.clear_traces()
         return size
 
     tracemalloc.start()

@@ -45,7 +45,3 @@ needs_modes = not_on_windows("Windows has no file modes and owners of this kind"
 needs_symlinks = not_on_windows("a symbolic link takes a privilege on Windows, and Wine makes none")
 removes_open_files = not_on_windows("Windows lets nobody delete, move or replace an open file")
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs what Linux tells in /proc")
-leaves_loop_after_fork = pytest.mark.skipif(
-    sys.version_info >= (3, 14),
-    reason="since Python 3.14 a forked child that unwinds through asyncio.run can hang, also without a queue",
-)

@@ -1,7 +1,6 @@
 """Generates modules with a task class of random field types, a task that type checkers accept, and its stored form."""
 
 import json
-import sys
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -102,7 +101,6 @@ MAPPINGS = {
 }
 DECORATORS = ["@dataclasses.dataclass", "@attrs.define", "@dataclasses.dataclass(slots=True, kw_only=True)"]
 STYLES = [*DECORATORS, "TypedDict", "NamedTuple"]
-HAS_TYPE_STATEMENT = sys.version_info >= (3, 12)
 
 
 class Module:
@@ -180,7 +178,7 @@ class Module:
     def generic(self, depth):
         style, inner = self.pick(STYLES), self.kind(depth)
         fields = self.pick(["x: list[T]", "x: list[T] | None", "x: Annotated[list[T], 1]"])
-        if HAS_TYPE_STATEMENT and self.pick([False, True]):
+        if self.pick([False, True]):
             name = self.define_class(style, fields.replace("T", "U"), parameters="[U]")
         else:
             name = self.define_class(style, fields, "Generic[T]")
@@ -225,7 +223,8 @@ class Module:
             ("NAME = NewType('NAME', @)", ""),
             ("NAME = typing_extensions.TypeAliasType('NAME', @)", ""),
             ("NAME = typing_extensions.TypeAliasType('NAME', T, type_params=(T,))", "[@]"),
-            *([("type NAME = @", ""), ("type NAME[U] = U", "[@]")] if HAS_TYPE_STATEMENT else []),
+            ("type NAME = @", ""),
+            ("type NAME[U] = U", "[@]"),
         ]
         source, arguments = (each.replace("@", inner.hint) for each in self.pick(options))
         return inner._replace(hint=self.define(source) + arguments)
@@ -233,8 +232,7 @@ class Module:
     def recursive(self, depth):
         style, inner = self.pick([*STYLES, "alias"]), self.kind(depth)
         if style == "alias":
-            sources = ["NAME = Union[dict[str, @], list['NAME']]"]
-            sources += ["type NAME = dict[str, @] | list[NAME]"] * HAS_TYPE_STATEMENT
+            sources = ["NAME = Union[dict[str, @], list['NAME']]", "type NAME = dict[str, @] | list[NAME]"]
             name = self.define(self.pick(sources).replace("@", inner.hint))
             return around(inner, name, "[[[{'x': @}]]]", lambda x: [[[{"x": x}]]])._replace(
                 forms={list, dict}

@@ -27,7 +27,7 @@ _Fate = Literal["changed", "passed", "read"]
 
 _INSTANCE = ("self", "cls")
 _ASSIGNS_VARIABLE = {"STORE_GLOBAL", "DELETE_GLOBAL", "STORE_DEREF"}
-_CALLS = {"PRECALL", "CALL", "CALL_KW"}
+_CALLS = {"CALL", "CALL_KW"}
 _CHANGING_METHODS = {
     *("add", "append", "appendleft", "clear", "discard", "extend", "extendleft", "insert", "move_to_end"),
     *("pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault", "sort", "subtract", "update"),
@@ -116,6 +116,6 @@ def _fate(
             continue
         is_lookup = above == 1 and operator_of(one) == "[]"
         above += dis.stack_effect(one.opcode, one.arg)
-        if above < 0 or (above == 0 and not is_lookup and one.opname != "KW_NAMES") or one.opcode in JUMPS:
+        if above < 0 or (above == 0 and not is_lookup) or one.opcode in JUMPS:
             return name, "passed" if one.opname in _CALLS else "read"
     return name, "read"

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from types import CodeType, FunctionType
@@ -28,9 +29,6 @@ from durable_queue._caching.objects import (
     name_of,
 )
 from durable_queue._compat.modules import FORMER_NAMES
-
-if sys.version_info >= (3, 14):
-    from annotationlib import Format, get_annotations
 
 Description = tuple[str | bytes | LongLabel, tuple[Any, ...]]
 """A label, and the values that are described in their turn."""
@@ -142,15 +140,10 @@ def members_of(kind: type) -> list[tuple[str, Any]]:
 
 def annotations_of(owner: Any, modules: Collection[Mapping[str, Any]], scope: Scope) -> tuple[Any, ...]:
     """Return each annotation of a function or a class, with the globals of `modules` that it names."""
-    if sys.version_info >= (3, 14):
-        try:
-            annotations = get_annotations(owner, format=Format.FORWARDREF)
-        except Exception:  # noqa: BLE001 - an annotation is any expression
-            annotations = {}
-    else:
-        annotations = (
-            body_of(owner).get("__annotations__", {}) if is_a(owner, type) else owner.__annotations__
-        )
+    try:
+        annotations = get_annotations(owner, format=Format.FORWARDREF)
+    except Exception:  # noqa: BLE001 - an annotation is any expression
+        annotations = {}
     items = annotations.items() if is_a(annotations, dict) else ()
     return tuple(
         (name, annotation, named_in(annotation, modules))

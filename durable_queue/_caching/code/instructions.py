@@ -13,8 +13,8 @@ from typing import NamedTuple
 _PADDING = {"NOP", "EXTENDED_ARG", "NOT_TAKEN"}
 JUMPS = {*dis.hasjrel, *dis.hasjabs}
 LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
-LOADS_CELL = {"LOAD_DEREF", "LOAD_CLASSDEREF", "LOAD_FROM_DICT_OR_DEREF"}
-LOADS_ATTRIBUTE = {"LOAD_ATTR", "LOAD_METHOD"}
+LOADS_CELL = {"LOAD_DEREF", "LOAD_FROM_DICT_OR_DEREF"}
+LOADS_ATTRIBUTE = {"LOAD_ATTR"}
 
 
 class Use(NamedTuple):
@@ -142,7 +142,7 @@ def nested_in(code: CodeType) -> Iterator[CodeType]:
 
 def operator_of(one: dis.Instruction) -> str | None:
     """Return the binary operator that an instruction applies, such as ``/`` or ``[]``; otherwise None."""
-    return {"BINARY_OP": one.argrepr, "BINARY_SUBSCR": "[]"}.get(one.opname)
+    return one.argrepr if one.opname == "BINARY_OP" else None
 
 
 def _text_operand(instructions: Sequence[dis.Instruction], index: int, operator: str) -> str | None:
@@ -170,7 +170,7 @@ def unfused(one: dis.Instruction) -> list[tuple[str, object]]:
 
 
 def _is_line_of_class(instructions: Sequence[dis.Instruction], index: int) -> bool:
-    """From Python 3.13 on, the body of a class stores its own line number."""
+    """The body of a class stores its own line number."""
     return any(
         one.opname == "STORE_NAME" and one.argval == "__firstlineno__"
         for one in instructions[index + 1 : index + 2]

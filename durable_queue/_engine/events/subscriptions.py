@@ -7,20 +7,15 @@ from collections import deque
 from collections.abc import Callable
 from datetime import datetime
 from types import TracebackType
-from typing import TYPE_CHECKING, Generic, Self, TypeVar, cast
+from typing import Generic, Self, TypeVar, cast
 
 import durable_queue
 from durable_queue._util.exports import set_module
 
-if TYPE_CHECKING:
-    import typing_extensions
-
-    # With a default, a bare `Subscription` is a complete annotation. Python has defaults from 3.13 on.
-    Event_co = typing_extensions.TypeVar(
-        "Event_co", bound="durable_queue.QueueEvent", covariant=True, default=durable_queue.QueueEvent
-    )
-else:
-    Event_co = TypeVar("Event_co", bound="durable_queue.QueueEvent", covariant=True)
+# With a default, a bare `Subscription` is a complete annotation.
+Event_co = TypeVar(
+    "Event_co", bound="durable_queue.QueueEvent", covariant=True, default="durable_queue.QueueEvent"
+)
 
 
 class Subscription(Generic[Event_co]):

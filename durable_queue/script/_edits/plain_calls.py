@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from itertools import pairwise
 from types import CodeType
 from typing import TypeAlias
@@ -18,9 +17,6 @@ from durable_queue._caching.code.instructions import (
 
 Name: TypeAlias = tuple[str | None, str]
 """What stands before the dot, or None for a variable, and the name itself."""
-
-_IS_NULL_FIRST = sys.version_info < (3, 13)
-"""A call puts a NULL on the stack beside the callable. Python 3.13 has changed the order of the two."""
 
 
 class Loads:
@@ -61,17 +57,17 @@ class Loads:
             is_named = is_attribute or one.opname in LOADS_GLOBAL | LOADS_CELL
             word = one.argval if is_named else str(unfused(one)[-1][1])
             # `dis` shows the NULL that a load pushes beside the name, as in "NULL + send".
-            has_null = is_named and (has_null or one.opname == "LOAD_METHOD" or one.argrepr != word)
+            has_null = is_named and (has_null or one.argrepr != word)
             if after.opname in LOADS_ATTRIBUTE:
                 if after.argval == "bind" and one.opname not in LOADS_GLOBAL:
                     self._bound.add(word if is_named else "")
             else:
                 if is_named:
-                    is_called = has_null or (after.opname == "PUSH_NULL" and not _IS_NULL_FIRST)
+                    is_called = has_null or after.opname == "PUSH_NULL"
                     (self._called if is_called else self._values).add(
                         (before if is_attribute else None, word)
                     )
-                has_null = one.opname == "PUSH_NULL" and _IS_NULL_FIRST
+                has_null = False
             if is_named:
                 self.words.add(word)
             if is_attribute:

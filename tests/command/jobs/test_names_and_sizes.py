@@ -23,7 +23,7 @@ def read(folder, name, needed=None):
 NAMES = {
     "joined emoji": "build \U0001f469\u200d\U0001f4bb",
     "flag of Wales": "\U0001f3f4\U000e0067\U000e0062\U000e0077\U000e006c\U000e0073\U000e007f",
-    "emoji newer than Python 3.11": "\U0001fae8",
+    "emoji that Python does not know yet": "\U0001faff",
     "no-break space": "10\u00a0GB",
     "screenshot of macOS": "9.41.00\u202fAM.png",
     "ideographic space": "日本\u3000語",

@@ -208,8 +208,8 @@ def test_a_handler_left_behind_by_its_loop_is_recovered(tmp_path):
 
 
 async def test_a_loop_that_starts_tasks_eagerly(storage):
-    """S2.8: a queue works with `asyncio.eager_task_factory`, which Python has since 3.12."""
-    asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
+    """S2.8: a queue works with `asyncio.eager_task_factory`."""
+    asyncio.get_running_loop().set_task_factory(asyncio.eager_task_factory)
     async with storage, DurableQueue(storage) as queue:
         queue.register(Work, succeed)
         assert (await queue.wait(await queue.enqueue(Work()))).status is TaskStatus.COMPLETED

@@ -54,7 +54,7 @@ SETTINGS = [
 FILE_IN_GLOBAL = Kind("@ = Path('@.txt')", "@.read_text()", ("@.txt", "#"))
 
 UNCOMPARED = [
-    # A `struct.Struct` would not do, because Python 3.15 shows its size as an attribute.
+    # A `struct.Struct` would not do, because Python shows its size as an attribute.
     Kind("@ = hashlib.sha256(b'#')", "@.hexdigest()[:4]"),
     IMPORT := Kind(
         "def @():\n    import @_module\n    return @_module.get()",

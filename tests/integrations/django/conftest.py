@@ -1,6 +1,5 @@
 import secrets
 import shutil
-import sys
 
 import pytest
 
@@ -9,8 +8,6 @@ from tests.integrations.django.project import Project
 
 @pytest.fixture(scope="session")
 def template(tmp_path_factory):
-    if sys.version_info < (3, 12):
-        pytest.skip("Django 6 needs Python 3.12")
     project = Project(tmp_path_factory.mktemp("django"))
     project.create()
     return project.folder

@@ -16,7 +16,7 @@ def requirements_of(extra):
         if needed.name == PROJECT["name"]:
             for other in needed.extras:
                 yield from requirements_of(other)
-        elif needed.marker is None or needed.marker.evaluate({"python_version": "3.12"}):
+        elif needed.marker is None or needed.marker.evaluate():
             yield needed
 
 

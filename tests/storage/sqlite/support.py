@@ -22,7 +22,7 @@ HOUR = timedelta(hours=1)
 
 needs_fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system does not fork")
 
-# Python from 3.12 on warns of every fork beside threads, which tests make on purpose.
+# Python warns of every fork beside threads, which tests make on purpose.
 _FORK_WARNING = "ignore:This process (pid=:DeprecationWarning"
 
 

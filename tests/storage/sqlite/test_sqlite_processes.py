@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import QueueInUseError
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.helpers.platforms import IS_WINDOWS, leaves_loop_after_fork
+from tests.helpers.platforms import IS_WINDOWS
 from tests.storage.sqlite.support import execute, ids, needs_fork, run_python, start_python, task
 
 pytestmark = pytest.mark.slow
@@ -141,47 +141,6 @@ def test_in_a_forked_child_every_call_is_refused(path):
     assert said.splitlines() == ["exit done", "close done", *refused] * 2 + ["70 stored, claimed"]
     assert execute(path, "PRAGMA integrity_check") == [("ok",)]
     assert execute(path, "SELECT count(*) FROM tasks") == [(70,)]
-
-
-@needs_fork
-@pytest.mark.parametrize("under_way", ["saves", "saves and close"])
-@leaves_loop_after_fork
-def test_a_forked_child_may_leave_the_event_loop(path, under_way):
-    """S7.9: a child that unwinds through its parent's calls waits for no thread and closes nothing of its parent's."""
-    said = run_python(
-        """
-        import asyncio, os, sys
-        from durable_queue_sqlite import SqliteQueueStorage
-        from tests.storage.sqlite.support import task
-
-        async def main():
-            global link, storage
-            storage = await SqliteQueueStorage.open(sys.argv[1])
-            link = storage._connection
-            calls.extend(asyncio.create_task(storage.save(task(f"t{number}"))) for number in range(20))
-            await asyncio.sleep(0)
-            if sys.argv[2] == "saves and close":
-                calls.append(asyncio.create_task(storage.close()))
-                await asyncio.sleep(0)
-                await asyncio.sleep(0)
-            child = os.fork()
-            if not child:
-                raise SystemExit
-            # The parent's event loop shares its descriptors with the child, so it does not go on either.
-            print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
-            os._exit(0)
-
-        calls = []
-        try:
-            asyncio.run(main())
-        finally:
-            print("open" if link._session._database else "closed")
-        """,
-        path,
-        under_way,
-    )
-
-    assert said == "open\n0\n"
 
 
 _FORKED_CALL = """
