@@ -40,6 +40,23 @@ def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch):
     assert {name: found.get(name) for name in expected} == expected
 
 
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
+def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, python):
+    """S29.20: only the digests of code may change with Python, because `cache="arguments"` needs all others."""
+    monkeypatch.syspath_prepend(PINNED)
+
+    def without_code(digests):
+        return {
+            name: value["name"] if isinstance(value, dict) else value
+            for name, value in digests.items()
+            if not name.startswith("outline") and not (IS_WINDOWS and name.endswith(OF_POSIX))
+        }
+
+    found = importlib.import_module("pinned_digests").stored_digests()
+
+    assert without_code(found) == without_code(json.loads((PINNED / f"{python}.json").read_text()))
+
+
 def test_cache_by_has_the_entries_of_0_6_0(monkeypatch):
     """S29.20."""
     monkeypatch.syspath_prepend(PINNED)
