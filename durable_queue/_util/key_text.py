@@ -61,7 +61,8 @@ def read_keys(given: str | bytes, first_number: int = 1) -> list[bytes]:
                 f"key {first_number + len(keys)} is not 44 characters of base64{place}; give the whole text that "
                 "durable_queue.encryption.new_key() has returned, not a password"
             )
-        keys.append(base64.urlsafe_b64decode(word.rstrip("=") + "="))
+        # A key may be in either alphabet, and `urlsafe_b64decode` warns that it will discard "+" and "/".
+        keys.append(base64.b64decode(word.replace("-", "+").replace("_", "/").rstrip("=") + "="))
     return keys
 
 
