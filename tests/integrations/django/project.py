@@ -21,6 +21,8 @@ from tests.storage.postgres.server import USER
 _GUNICORN = "python -m gunicorn --no-control-socket --bind 127.0.0.1:{port} --workers 2"
 # In a compiled uWSGI, `sys.executable` is not Python. The option makes that so for the wheel too.
 _UWSGI = "uwsgi --http-socket 127.0.0.1:{port} --module mysite.wsgi --py-sys-executable /bin/false"
+# At a reload, the wheel would otherwise start the Python outside the virtual environment.
+_UWSGI += " --binary-path {python}"
 SERVERS = {
     "runserver": "python manage.py runserver 127.0.0.1:{port}",
     "runserver --noreload": "python manage.py runserver --noreload 127.0.0.1:{port}",
@@ -127,7 +129,7 @@ class Project:
             reserved.bind(("127.0.0.1", 0))
             port = reserved.getsockname()[1]
             process = subprocess.Popen(
-                SERVERS[name].format(port=port).split(),
+                SERVERS[name].format(port=port, python=self._python).split(),
                 cwd=self.folder,
                 env=self._environment,
                 stdin=subprocess.DEVNULL,
