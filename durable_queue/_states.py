@@ -114,7 +114,7 @@ class Consumer:
                 outage=Outage.from_json(data["outage"]) if "outage" in data else None,
                 storage_fault=data.get("storageFault"),
             )
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return cls()
 
     def __str__(self) -> str:

@@ -18,7 +18,7 @@ def report_errors(context: TaskContext) -> Iterator[None]:
         scope.set_tag("request_id", context.metadata.get("request_id", "-"))
         try:
             yield
-        except (TaskCancelledError, EffectDoneError):
+        except TaskCancelledError, EffectDoneError:
             raise  # not errors, nor is asyncio.CancelledError
         except Exception:
             sentry_sdk.capture_exception()

@@ -115,7 +115,7 @@ def _is_misplanned(rule: ScheduleRule, run: StoredTask, now: datetime) -> bool:
         if rule.cron is not None:
             # The first may have been run just before the clock was set back a little.
             latest = rule.next_after(now, latest)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return False
     return at > latest
 

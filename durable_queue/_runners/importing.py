@@ -58,7 +58,7 @@ def _under_name_of(value: Any) -> list[object]:
     """Return the layers of what the module of a function or class has under its name."""
     try:
         return _layers(reduce(getattr, value.__qualname__.split("."), sys.modules[value.__module__]))
-    except (AttributeError, KeyError):
+    except AttributeError, KeyError:
         return []
 
 

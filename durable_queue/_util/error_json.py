@@ -53,7 +53,7 @@ def text_of(error: BaseException) -> str:
     """Return the text of an exception, even if its `__str__` raises."""
     try:
         return str(error)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         raise
     except BaseException:  # noqa: BLE001 - S5.5: an error whose text cannot be made is stored by its type
         return f"<{type(error).__name__} whose text could not be made>"
@@ -73,6 +73,6 @@ def _instance(kind: type[BaseException], data: dict[str, Any]) -> BaseException:
 def _is_json(value: object) -> bool:
     try:
         json.dumps(value)
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return False
     return True

@@ -102,7 +102,7 @@ class Cipher:
             data = binascii.a2b_base64(stored[_DATA_AT:end], strict_mode=True)
             nonce, bound = data[:_NONCE_BYTES], _bound(place, stored[end:])
             text = self._algorithms[key_id or ""].decrypt(nonce, data[_NONCE_BYTES:], bound)
-        except (_invalid_tag(), KeyError, ValueError):
+        except _invalid_tag(), KeyError, ValueError:
             raise DecryptionError(f"its {place.field} was altered, or moved there from elsewhere") from None
         return JsonText(text.decode("utf-8", "surrogatepass"))
 

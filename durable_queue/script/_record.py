@@ -149,7 +149,7 @@ def record_in(root: StoredTask) -> Record | None:
             for name, (number, calls) in forgotten.items():
                 by_value = data.get("by_value", {}).get(name, {})
                 record.carried.forgotten[name] = Forgotten(number, calls, by_value)
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
     return record
 

@@ -1,6 +1,5 @@
 """The processes of a Django site overlap in a deployment, so the releases since 0.6.0 run each other's tasks."""
 
-
 import pytest
 
 from tests.compat.releases import BOTH_WAYS, run_program

@@ -307,7 +307,7 @@ class Reference:
         """Return the definition of a name in an expression, or None if it is not ours."""
         try:
             return definition(self._source[name.canonical_path])
-        except (KeyError, griffe.AliasResolutionError):
+        except KeyError, griffe.AliasResolutionError:
             return None
 
     def _code(self, expression: griffe.Expr | str) -> str:

@@ -76,7 +76,7 @@ class Scope:
         package = module.partition(".")[0]
         try:
             spec = find_spec(package)
-        except (ImportError, ValueError):
+        except ImportError, ValueError:
             return package in self
         places = [] if spec is None else spec.submodule_search_locations or []
         files = [spec.origin] if spec and spec.origin else [f"{place}/__init__.py" for place in places]

@@ -330,6 +330,6 @@ async def _find_key(tx: Transaction, task: StoredTask, task_type: TaskType) -> s
     """Return the key of a record; tasks whose arguments cannot be decoded share one."""
     try:
         results = await argument_results(tx, task) if task.takes_outputs else None
-    except (DecryptionError, MemoryError, PayloadError, TaskNotFoundError):
+    except DecryptionError, MemoryError, PayloadError, TaskNotFoundError:
         return BROKEN_KEY
     return limit_key_of(task, task_type, results)

@@ -98,7 +98,7 @@ def _made(make: Callable[[datetime], object], at: datetime) -> object:
     """Call the function that makes the task of a run; it must not end more than this run, whatever it raises."""
     try:
         return make(at)
-    except (Exception, KeyboardInterrupt, SystemExit):
+    except Exception, KeyboardInterrupt, SystemExit:
         raise
     except BaseException as error:
         raise RuntimeError(f"the function that makes the tasks raised {type(error).__name__}") from error

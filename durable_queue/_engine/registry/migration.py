@@ -48,7 +48,7 @@ def _migrate_once(name: str, payload: dict[str, Any], version: int, migrate: Mig
         changed = migrate(payload, version)
         if isinstance(changed, dict):
             return json_text.encode(changed)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         raise
     except PayloadError as error:
         reason, path, trace = error.reason, error.path, error.__traceback__

@@ -91,7 +91,7 @@ class WrappedType(TaskType):
         try:
             if not self.unwrapped.takes(data) or self.second_type() is None:
                 return False
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             # What is stored for *args or **kwargs is no collection.
             return False
         if data.keys() & below.keys() - own.keys() or _required(self.signature) - data.keys():

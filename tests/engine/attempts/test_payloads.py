@@ -122,7 +122,7 @@ async def test_a_caller_near_the_end_of_its_stack(queue):
     for depth in range(100, 1000, 10):
         try:
             accepted.append(await enqueue_from(depth))
-        except (PayloadError, RecursionError):
+        except PayloadError, RecursionError:
             refused += 1
     assert accepted
     assert refused

@@ -70,7 +70,7 @@ async def _contest(member, job, number):
         member.journal.note("contest", key=key, verb=verb, outcome="begun")
         try:
             outcome = await call(verb)
-        except (TaskStateError, TaskNotFoundError):
+        except TaskStateError, TaskNotFoundError:
             outcome = "refused"
         except DurableQueueError as error:
             member.journal.note("contest", key=key, verb=verb, outcome=member.outcome_of(error))

@@ -104,7 +104,7 @@ class Rounds:
     def finish(self):
         try:
             self.queues[0].wait_all(self.unfinished, timeout=STRANDED_AFTER)
-        except (TimeoutError, QueueStateError):
+        except TimeoutError, QueueStateError:
             self.outcomes["stranded"] += 1
             self.add(self.queues[0])
             self.queues[0].wait_all(self.unfinished, timeout=STRANDED_AFTER)
