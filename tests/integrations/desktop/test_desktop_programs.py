@@ -4,7 +4,6 @@ import sqlite3
 from contextlib import closing
 from dataclasses import make_dataclass
 
-import psutil
 import pytest
 
 from durable_queue import BlockingQueue
@@ -215,12 +214,12 @@ def test_a_start_on_a_full_disk_after_a_kill(start, server, tmp_path):
     program = start(FILE_SIZE_LIMIT="0")
     program.says("Trying again")
     assert program.rows() == {}
-    process = psutil.Process(program.process.pid)
-    process.rlimit(psutil.RLIMIT_FSIZE, (32768, psutil.RLIM_INFINITY))
+    resource = pytest.importorskip("resource")
+    resource.prlimit(program.process.pid, resource.RLIMIT_FSIZE, (32768, resource.RLIM_INFINITY))
     program.shows(slow="running")
     program.says("Trying again")
     assert server.requests == ["slow"]
-    process.rlimit(psutil.RLIMIT_FSIZE, (psutil.RLIM_INFINITY, psutil.RLIM_INFINITY))
+    resource.prlimit(program.process.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY,) * 2)
 
     program.shows(slow="completed")
     assert program.do("look")["notice"] == ""
