@@ -98,7 +98,9 @@ def test_the_syncs_of_the_timer_leave_a_whole_store(play, way, capfd):
     """S30.27: they come in the middle of other writes."""
     lines, _ = play(way, NAMES[way], delay=0.001)
 
-    assert repeated_after_each_cut(lines, way, None, capfd)
+    # How many calls are repeated depends on when the timer has fired, and may be none.
+    assert len(list(cuts(lines))) > len(QUICK)
+    repeated_after_each_cut(lines, way, None, capfd)
 
 
 def test_no_uncached_call_begins_behind_a_gap_in_the_log(play, capfd):
