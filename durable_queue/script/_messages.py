@@ -86,6 +86,14 @@ def keys_are_given_up(function: str, count: int) -> str:
     )
 
 
+def steps_are_repeated(function: str) -> str:
+    """Return the line of a `run_each` that deletes the finished steps of an unfinished call."""
+    return visible(
+        f"A call of {function} had finished some steps, which now run again, because run_each keeps only the results "
+        "of whole calls. To keep steps too, use run."
+    )
+
+
 def key_was_kept(function: str) -> str:
     """Return the note about a call that has failed with the idempotency key of an earlier run."""
     return visible(

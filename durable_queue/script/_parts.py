@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+import durable_queue
 from durable_queue._operator.display import visible
 from durable_queue.errors import QueueInUseError
 from durable_queue.script import _marks as marks
@@ -44,7 +45,8 @@ class Parts:
         self.streaks = Streaks(give_up_after, self.internals)
         if self.streaks.may_give_up:
             self.internals.call_after_attempts(self.streaks.note_outcome)
-        self._explained_rank = -1
+        self._has_explained_wait = False
+        self._explained_rates: set[str | None] = set()
 
     def check_before_start(self) -> None:
         """Raise if the storage is the queue of an application."""
@@ -67,12 +69,21 @@ class Parts:
             raise self.messages.in_use(self.queue.consumer()) from None
 
     def explain_wait(self, task: StoredTask) -> None:
-        """Say once why nothing runs, so that a long wait does not look like a hang."""
-        # Of several rates, each is explained. Otherwise a wait for the next day would seem to end within a minute.
-        task_type = self.registry.types.get(task.type)
-        periods = sorted(limit.per.total_seconds() for limit in task_type.rate_limits) if task_type else []
-        left = self.internals.limiter.seconds_left() or 0
-        rank = sum(period < left for period in periods[:-1])
-        if rank > self._explained_rank and task.hand_off_reference is None:
-            self._explained_rank = rank
+        """Say why nothing runs, so that a long wait does not look like a hang.
+
+        That is said once. A function with several rates gets a line for each of them, because a wait for the next day
+        would otherwise seem to end within a minute.
+        """
+        if task.hand_off_reference is not None:
+            return
+        task_type, rates = self.registry.types.get(task.type), set[str | None]()
+        if task_type is not None and len(task_type.rate_limits) > 1:
+            rates = {
+                one.name
+                for one in self.queue.explain(task.id).reasons
+                if one.kind is durable_queue.ReasonKind.RATE
+            }
+        if not (self._has_explained_wait and rates <= self._explained_rates):
+            self._has_explained_wait = True
+            self._explained_rates |= rates
             say(explanation_of(task, self.queue))

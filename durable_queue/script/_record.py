@@ -122,7 +122,7 @@ class Record:
         return json.dumps({"with_cache_by": self.with_cache_by}) if self.with_cache_by else None
 
 
-def lasting_in(holder: StoredTask) -> dict[str, Any]:
+def own_entry_in(holder: StoredTask) -> dict[str, Any]:
     """Return the entry of a root, also of a run that has returned, or that of the record of `run_each`."""
     with suppress(KeyError, TypeError, ValueError):
         return dict(json.loads(holder.metadata[OWN_METADATA]))
@@ -131,7 +131,7 @@ def lasting_in(holder: StoredTask) -> dict[str, Any]:
 
 def with_cache_by_in(holder: StoredTask) -> list[str]:
     """Return the functions that have had `cache_by`, according to such an entry."""
-    return list(lasting_in(holder).get("with_cache_by", ()))
+    return list(own_entry_in(holder).get("with_cache_by", ()))
 
 
 def record_in(root: StoredTask) -> Record | None:

@@ -1,7 +1,7 @@
-"""The tasks of `run_each`: they are enqueued step by step, and deleted once their results have been handed out.
+"""The tasks of `run_each`: they are enqueued chunk by chunk, and deleted once their results have been handed out.
 
-The mark of a task has the number of its step. Inputs, children and spawned tasks inherit that mark, so they are deleted
-with the step too.
+The mark of a task has the number of its chunk. Inputs, children and spawned tasks inherit that mark, so they are
+deleted with the chunk too.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 MOST_KEPT_FAILURES = 100
 
 
-class _Step:
+class _Chunk:
     """The rows that were enqueued together.
 
     Attributes:
@@ -39,8 +39,8 @@ class _Step:
         self.has_failures = False
 
 
-class Steps:
-    """The stored steps of one call of `run_each`.
+class Chunks:
+    """The stored chunks of one call of `run_each`.
 
     Attributes:
         tolerated: how many tasks have failed behind `output_or`.
@@ -54,12 +54,12 @@ class Steps:
         self.failed_spawn: StoredTask | None = None
         self._parts, self._beginning = parts, beginning
         self._numbers = count(1)
-        self._open: deque[_Step] = deque()
-        self._handed_out: list[_Step] = []
+        self._open: deque[_Chunk] = deque()
+        self._handed_out: list[_Chunk] = []
         self._deleted: Counter[TaskStatus] = Counter()
 
     def enqueue(self, rows: Sequence[Row]) -> None:
-        """Store the tasks of some rows as one step."""
+        """Store the tasks of some rows as one chunk."""
         self._beginning.note_registrations()
         mark = f"{marks.EACH} {next(self._numbers)}"
         calls = [row.call for row in rows]
@@ -68,16 +68,16 @@ class Steps:
         )
         for row, task_id in zip(rows, ids, strict=True):
             row.task_id = task_id
-        self._open.append(_Step(mark, ids))
+        self._open.append(_Chunk(mark, ids))
 
     def note_handed_out(self, task: StoredTask) -> None:
-        """Take the task of the next row that has one. With the last row of a step, delete what is no longer needed."""
-        step = self._open[0]
-        step.left -= 1
+        """Take the task of the next row that has one. With the last row of a chunk, delete what is no longer needed."""
+        chunk = self._open[0]
+        chunk.left -= 1
         if task.status is not TaskStatus.COMPLETED:
-            step.has_failures = True
+            chunk.has_failures = True
             self._note_if_failure(task)
-        if not step.left:
+        if not chunk.left:
             self._handed_out.append(self._open.popleft())
             self.delete_finished()
 
@@ -94,31 +94,31 @@ class Steps:
         return {status: number + self._deleted[status] for status, number in counts.items()}
 
     def delete_finished(self) -> None:
-        """Delete the steps whose rows have been handed out, and whose tasks have all ended."""
+        """Delete the chunks whose rows have been handed out, and whose tasks have all ended."""
         patiently = self._parts.waiting.patiently
         if not self._handed_out:
             return
         if patiently(self._has_only_completed_rows):
-            self._delete({id_: TaskStatus.COMPLETED for step in self._handed_out for id_ in step.ids}, [])
+            self._delete({id_: TaskStatus.COMPLETED for chunk in self._handed_out for id_ in chunk.ids}, [])
             self._handed_out.clear()
             return
         statuses, failures = patiently(self._read_handed_out)
-        for step in list(self._handed_out):
-            if all(status.is_terminal for status in statuses[step.mark].values()):
-                self._handed_out.remove(step)
-                self._conclude(step, statuses[step.mark], failures[step.mark])
+        for chunk in list(self._handed_out):
+            if all(status.is_terminal for status in statuses[chunk.mark].values()):
+                self._handed_out.remove(chunk)
+                self._conclude(chunk, statuses[chunk.mark], failures[chunk.mark])
 
     def _has_only_completed_rows(self) -> bool:
         """Whether the tasks to delete are known without reading any, as they are in most scripts."""
-        if any(step.has_failures for step in self._handed_out):
+        if any(chunk.has_failures for chunk in self._handed_out):
             return False
-        rows = sum(len(step.ids) for step in (*self._handed_out, *self._open))
-        kept = sum(not any(id_ in step.ids for step in self._open) for id_ in self.kept)
+        rows = sum(len(chunk.ids) for chunk in (*self._handed_out, *self._open))
+        kept = sum(not any(id_ in chunk.ids for chunk in self._open) for id_ in self.kept)
         return sum(self._parts.queue.counts().values()) == rows + kept + self._beginning.has_record
 
     def _read_handed_out(self) -> tuple[dict[str, dict[str, TaskStatus]], dict[str, list[StoredTask]]]:
         """Return by mark the status of each task, and the tasks that have failed or were cancelled."""
-        statuses: dict[str, dict[str, TaskStatus]] = {step.mark: {} for step in self._handed_out}
+        statuses: dict[str, dict[str, TaskStatus]] = {chunk.mark: {} for chunk in self._handed_out}
         failures = defaultdict(list)
         # New tasks come last. So if a task is read as ended, the tasks that it has made are still to be read.
         for task in self._parts.waiting.stored_tasks():
@@ -128,8 +128,8 @@ class Steps:
                     failures[mark].append(task)
         return statuses, failures
 
-    def _conclude(self, step: _Step, statuses: dict[str, TaskStatus], failures: list[StoredTask]) -> None:
-        others = [task for task in failures if task.id not in step.ids]
+    def _conclude(self, chunk: _Chunk, statuses: dict[str, TaskStatus], failures: list[StoredTask]) -> None:
+        others = [task for task in failures if task.id not in chunk.ids]
         if spawned := [task for task in others if task.parent_id is None and not task.is_input]:
             self.failed_spawn = self.failed_spawn or spawned[0]
             return

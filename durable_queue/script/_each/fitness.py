@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
+from durable_queue._engine.caching.by_value import identify
 from durable_queue._engine.registry.registry import Registry
+from durable_queue.errors import PayloadError
 from durable_queue.script import _marks as marks
 from durable_queue.script._edits.program import Program
 from durable_queue.tasks import StoredTask
@@ -45,6 +49,19 @@ class Fitness:
                 "make a key from the arguments, or use run"
             )
         return None
+
+    def check_is_identified(self, draft: StoredTask) -> None:
+        """Raise TypeError if `cache_by` says that a call is not cached."""
+        task_type = self._registry.types[draft.type]
+        if task_type.cache_by is None or draft.takes_outputs:
+            return
+        # Such an error fails the task, so that `output_or` can stand for it.
+        with suppress(PayloadError):
+            if identify(draft, task_type, None) is None:
+                raise TypeError(
+                    f"cache_by of {draft.type} has returned None for a call, so each start of run_each would repeat "
+                    "that call; return a value for every call, or use run"
+                )
 
     def why_parked(self, task: StoredTask) -> str | None:
         """Return why the queue must not start a task, or None. Children and spawned tasks are first seen here."""

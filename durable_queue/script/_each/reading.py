@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from operator import length_hint
@@ -15,7 +16,6 @@ from durable_queue.script import _marks as marks
 from durable_queue.script._each.fitness import HAS_KEY, Fitness
 from durable_queue.script._functions import calls_in, register_functions
 from durable_queue.script._parts import Parts
-from durable_queue.script._waiting import TICK
 from durable_queue.tasks import StoredTask
 
 _MARK = {marks.ENTRY: marks.EACH}
@@ -45,31 +45,29 @@ class Reader:
         self.count = 0
         self.batch_size = 1
         self.is_at_end = False
-        self.error: Exception | None = None
+        self.error: BaseException | None = None
         self._items = iter(items)
         self._parts, self._fitness, self._finds_functions = parts, fitness, finds_functions
         self._checked: set[object] = set()
 
-    def take(self, most: int) -> list[Row]:
-        """Return the next rows. There are fewer than `most` at the end, and if they come slowly."""
+    def take(self, most: int, until: float = math.inf) -> list[Row]:
+        """Return the next rows. There are fewer than `most` at the end, and once the monotonic time is past `until`."""
         rows: list[Row] = []
         monotonic = SystemQueueClock().monotonic
-        until = monotonic() + TICK
         try:
             while len(rows) < most and not self.is_at_end:
                 rows.append(self._row_for(next(self._items), self.count + len(rows)))
-                # The calls should not wait for a slow source, unless a batch would stay short.
-                if (self.count + len(rows)) % self.batch_size == 0 and monotonic() > until:
+                if monotonic() > until:
                     break
         except StopIteration:
             self.is_at_end = True
-        except Exception as error:  # noqa: BLE001 - the application's iterator may raise anything
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - the application's iterator may raise anything
             self._end_with(error)
         rows = self._drafted(rows)
         self.count += len(rows)
         return rows
 
-    def _end_with(self, error: Exception) -> None:
+    def _end_with(self, error: BaseException) -> None:
         self.is_at_end = True
         self.error = error
 
@@ -84,6 +82,10 @@ class Reader:
             options = call.enqueue_options
             if options.get("key") is not None or options.get("deduplication_key") is not None:
                 raise TypeError(HAS_KEY)
+            if options.get("depends_on"):
+                raise TypeError(
+                    "run_each deletes its tasks, so depends_on can name none; pass an output instead"
+                )
             if call.function not in self._checked:
                 self._check_function(call)
         return row
@@ -119,6 +121,8 @@ class Reader:
         clock = self._parts.internals.clock
         nodes = listed_nodes([row.call for row in rows], {})
         drafts = list(Drafting(Drafter(self._parts.registry, clock), nodes, clock.now(), _MARK))
+        for draft in drafts:
+            self._fitness.check_is_identified(draft.record)
         # The drafts of their inputs come last.
         for row, draft in zip(rows, drafts, strict=False):
             row.draft = draft.record
@@ -132,16 +136,18 @@ class Row:
         default: what `output_or` was given, in a tuple; empty without that.
         draft: the record that its task would have, until the cache has been asked.
         hit: its result in a tuple, if the cache has answered.
+        size: the characters of its arguments, and of the result of a hit.
         task_id: that of its task, if it has one.
         ended: the record of that task, once it has ended and has been read.
     """
 
-    __slots__ = ("call", "default", "draft", "ended", "hit", "task_id")
+    __slots__ = ("call", "default", "draft", "ended", "hit", "size", "task_id")
     draft: StoredTask
 
     def __init__(self, item: Call[Any] | Output) -> None:
         self.call, self.default = source_of(item) if isinstance(item, Output) else (item, ())
         self.hit: tuple[object, ...] = ()
+        self.size = 0
         self.task_id = ""
         self.ended: StoredTask | None = None
 

@@ -6,22 +6,25 @@ import math
 from collections import deque
 from collections.abc import Sequence
 from functools import partial
-from itertools import batched
 
 from durable_queue._core.bulk_reads import Batches
-from durable_queue._core.claims import HITS_PER_WRITE
+from durable_queue.clock import SystemQueueClock
+from durable_queue.script._each.chunks import Chunks
 from durable_queue.script._each.reading import Reader, Row
-from durable_queue.script._each.steps import Steps
 from durable_queue.script._parts import Parts
+from durable_queue.script._waiting import TICK
 
 _USUAL_ROWS = 1000
 """How many rows the window holds by default."""
 
-_FIRST_ROWS = 16
-"""How many it holds before anything is known about the size of the results."""
-
 _MOST_TEXT = 8 * 2**20
-"""About how many characters of results are in memory at once. The results of tasks wait in the storage."""
+"""By default it holds fewer rows if their arguments and cached results have more characters than this."""
+
+_LARGEST_PAGE = 256
+"""The most rows that the cache is asked for at once."""
+
+_CAUTIOUS_PAGE = 32
+"""That limit until a hit has shown the size of the results."""
 
 
 class Window:
@@ -29,77 +32,99 @@ class Window:
 
     Args:
         reader: gives the rows.
-        steps: stores the tasks of those that the cache cannot answer.
+        chunks: stores the tasks of those that the cache cannot answer.
         parts: those of the queue.
         ahead: the argument of `run_each`.
         slots: the most calls that run at once.
 
     Attributes:
-        rows: oldest first. The caller takes them out.
+        rows: oldest first.
         hits: how many rows the cache has answered without a task.
         with_results: the functions of those rows. The caller adds the functions whose tasks have completed.
+        has_just_got_room: whether the last `pop` has made `has_room` true.
     """
 
-    def __init__(self, reader: Reader, steps: Steps, parts: Parts, *, ahead: int | None, slots: int) -> None:
+    def __init__(
+        self, reader: Reader, chunks: Chunks, parts: Parts, *, ahead: int | None, slots: int
+    ) -> None:
         self.rows: deque[Row] = deque()
         self.hits = 0
         self.with_results: set[str] = set()
-        self._reader, self._steps, self._parts = reader, steps, parts
+        self.has_just_got_room = False
+        self._reader, self._chunks, self._parts = reader, chunks, parts
         self._ahead, self._slots = ahead, slots
-        self._size = 0
+        self._least_rows = self._most_rows = 0
+        self._text = 0
+        self._page = _CAUTIOUS_PAGE
 
     @property
     def has_room(self) -> bool:
         """Whether to read further rows. That waits until the window is half empty, so that many share a write."""
-        return len(self.rows) <= self._size // 2 and not self._reader.is_at_end
+        return not self._is_over(len(self.rows) * 2, self._text * 2) and not self._reader.is_at_end
 
-    @property
-    def is_just_half_empty(self) -> bool:
-        """Whether the last row that was taken out has made room."""
-        return len(self.rows) == self._size // 2
+    def _is_over(self, rows: int, text: int) -> bool:
+        """Whether so many rows with so much text are more than the window holds."""
+        return rows > (self._least_rows if text > _MOST_TEXT else self._most_rows)
 
-    def _size_for(self, wanted: int) -> int:
-        if self._ahead is not None:
-            return self._ahead
-        pair = 2 * self._reader.batch_size
-        return pair * max(self._slots, math.ceil(wanted / pair))
+    def pop(self) -> Row:
+        """Take the first row out."""
+        had_room = self.has_room
+        row = self.rows.popleft()
+        self._text -= row.size
+        self.has_just_got_room = not had_room and self.has_room
+        return row
 
     def fill(self, first: Sequence[Row] = ()) -> None:
-        """Read further rows. At the start, `first` is the row that has told the size of a batch."""
-        if first:
-            self._size = self._size_for(_FIRST_ROWS)
-        room = self._size - len(self.rows) - len(first)
-        # A step ends with a full batch if it can.
-        beyond_batch = (self._reader.count + room) % self._reader.batch_size
-        self._add([*first, *self._reader.take(room - beyond_batch if beyond_batch < room else room)])
+        """Read further rows, and enqueue the misses. At the start, `first` is the row that has been read already."""
+        reader, monotonic = self._reader, SystemQueueClock().monotonic
+        # The calls should not wait until a slow source has filled the window.
+        until = monotonic() + TICK
+        end = self._end_of_chunk(len(self.rows) + len(first))
+        missed = self._add([*first, *reader.take(min(self._page, end - reader.count), until)])
+        while True:
+            if monotonic() > until or self._is_over(len(self.rows) + 1, self._text):
+                end = min(end, math.ceil(reader.count / reader.batch_size) * reader.batch_size)
+            if reader.count >= end or reader.is_at_end:
+                break
+            missed += self._add(reader.take(min(self._page, end - reader.count), until))
+        if missed:
+            self._chunks.enqueue(missed)
 
-    def _add(self, rows: list[Row]) -> None:
-        largest = self._ask_cache(rows)
-        if missed := [row for row in rows if not row.hit]:
-            self._steps.enqueue(missed)
+    def _end_of_chunk(self, held: int) -> int:
+        """Return how many rows will have been read once the window is full. The last batch is full if it can be."""
+        batch_size = self._reader.batch_size
+        self._least_rows = self._ahead or 2 * batch_size * self._slots
+        usual = math.ceil(_USUAL_ROWS / (2 * batch_size)) * 2 * batch_size
+        self._most_rows = self._ahead or max(self._least_rows, usual)
+        end = self._reader.count + self._most_rows - held
+        with_full_batch = end - end % batch_size
+        return with_full_batch if with_full_batch > self._reader.count else end
+
+    def _add(self, rows: list[Row]) -> list[Row]:
+        """Take some rows in, give the hits their results, and return the others."""
+        if not rows:
+            return []
+        parts, functions = self._parts, set[str]()
+        is_idle = all(row.is_ready for row in reversed(self.rows))
+        ask = partial(parts.internals.known_results, [row.draft for row in rows], is_idle=is_idle)
+        known = parts.waiting.patiently(ask)
+        for row in rows:
+            row.size = len(row.draft.payload_text)
+            if found := known.get(row.draft.id):
+                row.hit = (found.value,)
+                row.size += found.size
+                functions.add(row.draft.type)
+            del row.draft
         self.rows += rows
-        self._size = self._size_for(min(_USUAL_ROWS, _MOST_TEXT // max(largest, 1)))
-
-    def _ask_cache(self, rows: list[Row]) -> int:
-        """Give the hits their results, and return the length of the longest."""
-        parts, largest = self._parts, 0
-        is_idle = all(row.is_ready for row in self.rows)
-        for some in batched(rows, HITS_PER_WRITE, strict=False):
-            ask = partial(parts.internals.known_results, [row.draft for row in some], is_idle=is_idle)
-            known = parts.waiting.patiently(ask)
-            functions = set()
-            for row in some:
-                if found := known.get(row.draft.id):
-                    row.hit = (found.value,)
-                    largest = max(largest, found.size)
-                    functions.add(row.draft.type)
-                del row.draft
-            self.hits += len(known)
-            self.with_results |= functions
-            is_idle &= len(known) == len(some)
-            for function in filter(parts.streaks.trusts_hits, functions):
-                parts.internals.in_loop(partial(parts.streaks.note_success, function))
-        return largest
+        self.hits += len(known)
+        self.with_results |= functions
+        sizes = [row.size for row in rows]
+        self._text += sum(sizes)
+        most = _LARGEST_PAGE if self.hits else _CAUTIOUS_PAGE
+        self._page = max(1, min(most, _MOST_TEXT // 4 // max(sizes)))
+        for function in filter(parts.streaks.trusts_hits, functions):
+            parts.internals.in_loop(partial(parts.streaks.note_success, function))
+        return [row for row in rows if not row.hit]
 
     def is_first_ready(self) -> bool:
         """Return whether the outcome of the first row is at hand, after a look at the storage if that is needed."""
@@ -116,6 +141,7 @@ class Window:
                 if task is None or not task.status.is_terminal:
                     return
                 rows[task.id].ended = task
-                size += len(task.result_text or "")
+                size += len(task.payload_text) + len(task.result_text or "")
+            # The other results wait in the storage.
             if size > _MOST_TEXT // 4:
                 return

@@ -160,6 +160,22 @@ def test_the_handler_of_sigint_is_restored_whichever_generator_ends_first():
         signal.signal(signal.SIGINT, before)
 
 
+@needs_console
+def test_an_iterable_that_catches_ctrl_c_gets_the_results_of_its_rows():
+    """S30.34."""
+
+    def until_ctrl_c():
+        yield from map(double.bind, range(3))
+        with contextlib.suppress(KeyboardInterrupt):
+            signal.raise_signal(signal.SIGINT)
+
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert list(run_each(until_ctrl_c(), MemoryQueueStorage())) == [0, 2, 4]
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
 def test_a_later_row_may_bring_a_function_that_runs_in_a_process():
     """S30.33."""
     names = [*"abcdefghijklmnopqrstuvwxyz", "process"]

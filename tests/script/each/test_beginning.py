@@ -6,6 +6,7 @@ from durable_queue import (
     BlockingQueue,
     MemoryQueueStorage,
     QueueStateError,
+    TaskContext,
     TaskFailedError,
     plan,
     run,
@@ -47,11 +48,41 @@ def test_an_unfinished_run_with_uncached_calls_is_kept_until_it_is_given_up(stor
     """S30.32."""
     fail([uncached.bind(1), double.bind(2)], store, 2)
 
-    with pytest.raises(QueueStateError, match=r"started calls of uncached .* cache_by .*run\(\[\], "):
+    with pytest.raises(QueueStateError, match=r"started calls of uncached .* cache_by.*run\(\[\], "):
         list(run_each([double.bind(2)], store))
     assert (len(stored(store)), world.calls) == (3, [])
     run([], store, fresh=True)
     assert list(run_each([double.bind(2)], store)) == [4]
+
+
+@task(cache_by=lambda number: number)
+def in_steps(number: int) -> None:
+    context = TaskContext.current()
+    context.call(context.step("first", lambda: world.enter("step")))
+    world.enter(number)
+
+
+def test_an_unfinished_run_with_a_stored_step_is_kept():
+    """S30.32."""
+    storage = MemoryQueueStorage()
+    fail([in_steps.bind(1)], storage, 1)
+
+    with pytest.raises(QueueStateError, match="started calls of in_steps"):
+        list(run_each([in_steps.bind(1)], storage))
+    assert world.calls == []
+
+
+def test_a_start_says_that_it_repeats_the_steps_of_an_unfinished_call(capsys):
+    """S30.30."""
+    storage = MemoryQueueStorage()
+    world.broken.add(1)
+    for _ in range(2):
+        assert "steps" not in capsys.readouterr().err.replace("in_steps", "")
+        assert list(run_each([in_steps.bind(1).output_or(None)], storage)) == [None]
+
+    assert capsys.readouterr().err.startswith(
+        "A call of in_steps had finished some steps, which now run again"
+    )
 
 
 def test_calls_that_have_completed_before_they_got_cache_by_are_not_repeated(edited):
