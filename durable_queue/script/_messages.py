@@ -211,7 +211,9 @@ class Messages:
         """Return the error for a storage that another queue consumes; `consumer` is None if that one is unknown."""
         is_here = consumer is not None and consumer.pid == os.getpid()
         advice = (
-            "A run_each holds it until its last result, or until its generator is closed. " if is_here else ""
+            "That is this process. A run_each holds it until its last result, or until its generator is closed. "
+            if is_here
+            else ""
         )
         return QueueInUseError(
             f"this storage is in use by {consumer or 'another queue'}, and a storage holds one run at a time. "

@@ -56,11 +56,21 @@ class Window:
         self._least_rows = self._most_rows = 0
         self._text = 0
         self._page = _CAUTIOUS_PAGE
+        self._last_miss: Row | None = None
+        self._are_tasks_hits = False
 
     @property
     def has_room(self) -> bool:
         """Whether to read further rows. That waits until the window is half empty, so that many share a write."""
+        if self._are_tasks_hits and not self._is_idle:
+            # Hits with files get tasks while earlier tasks are unfinished. Without this wait, that would never end.
+            return False
         return not self._is_over(len(self.rows) * 2, self._text * 2) and not self._reader.is_at_end
+
+    @property
+    def _is_idle(self) -> bool:
+        """Whether all rows are ready. The tasks are read in their order, so the last one tells."""
+        return self._last_miss is None or self._last_miss.is_ready
 
     def _is_over(self, rows: int, text: int) -> bool:
         """Whether so many rows with so much text are more than the window holds."""
@@ -71,6 +81,8 @@ class Window:
         had_room = self.has_room
         row = self.rows.popleft()
         self._text -= row.size
+        if row.ended is not None:
+            self._are_tasks_hits = row.ended.skipped
         self.has_just_got_room = not had_room and self.has_room
         return row
 
@@ -105,8 +117,7 @@ class Window:
         if not rows:
             return []
         parts, functions = self._parts, set[str]()
-        is_idle = all(row.is_ready for row in reversed(self.rows))
-        ask = partial(parts.internals.known_results, [row.draft for row in rows], is_idle=is_idle)
+        ask = partial(parts.internals.known_results, [row.draft for row in rows], is_idle=self._is_idle)
         known = parts.waiting.patiently(ask)
         for row in rows:
             row.size = len(row.draft.payload_text)
@@ -114,6 +125,8 @@ class Window:
                 row.hit = (found.value,)
                 row.size += found.size
                 functions.add(row.draft.type)
+            else:
+                self._last_miss = row
             del row.draft
         self.rows += rows
         self.hits += len(known)
