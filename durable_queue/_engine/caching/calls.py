@@ -87,10 +87,17 @@ class CachedFunctions:
         """Return the call of a task, given its decoded arguments and the results that are filled into those."""
         given, function = vars(arguments), self._code_of(task_type)
         left_out = {name: value for name, value in self._defaults[task_type].items() if name not in given}
-        parts = parts_of([*given.values(), *left_out.values()])
-        paths = paths_among(parts)
-        # An argument may be of a subclass that the function's code never names.
-        classes = tuple(dict.fromkeys(kind for kind in map(type, parts) if kind.__module__ in function.scope))
+        values = [*given.values(), *left_out.values()]
+        paths: Sequence[str] = ()
+        classes: tuple[type, ...] = ()
+        # Most rows have only texts and numbers, and their hits should be quick.
+        if not SCALARS.issuperset(map(type, values)):
+            parts = parts_of(values)
+            paths = paths_among(parts)
+            # An argument may be of a subclass that the function's code never names.
+            classes = tuple(
+                dict.fromkeys(one for one in map(type, parts) if one.__module__ in function.scope)
+            )
         key = task_type, tuple(left_out), classes
         if key not in self._states:
             codes = [function, *map(self._code_of, classes)]

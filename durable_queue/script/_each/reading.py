@@ -10,6 +10,7 @@ from typing import Any
 
 from durable_queue._engine.drafting import Drafter, Drafting
 from durable_queue._engine.methods.enqueue import listed_nodes
+from durable_queue._util.json_text import SCALARS
 from durable_queue.calls import Call, Output, source_of
 from durable_queue.clock import SystemQueueClock
 from durable_queue.script import _marks as marks
@@ -78,7 +79,8 @@ class Reader:
                 "write run_each((function.bind(row) for row in rows), ...)"
             )
         row = Row(item)
-        for call in calls_in([row.call]):
+        is_flat = SCALARS.issuperset(map(type, row.call.arguments.values()))
+        for call in (row.call,) if is_flat else calls_in([row.call]):
             options = call.enqueue_options
             if options.get("key") is not None or options.get("deduplication_key") is not None:
                 raise TypeError(HAS_KEY)
