@@ -125,9 +125,11 @@ class Reader:
         drafts = list(Drafting(Drafter(self._parts.registry, clock), nodes, clock.now(), _MARK))
         for draft in drafts:
             self._fitness.check_is_identified(draft.record)
-        # The drafts of their inputs come last.
+        # The drafts of their inputs come last. Rows may share those, so each gets an equal part of their size.
+        of_inputs = sum(len(draft.record.payload_text) for draft in drafts[len(rows) :])
         for row, draft in zip(rows, drafts, strict=False):
             row.draft = draft.record
+            row.size = len(draft.record.payload_text) + of_inputs // len(rows)
 
 
 class Row:
@@ -138,7 +140,7 @@ class Row:
         default: what `output_or` was given, in a tuple; empty without that.
         draft: the record that its task would have, until the cache has been asked.
         hit: its result in a tuple, if the cache has answered.
-        size: the characters of its arguments, and of the result of a hit.
+        size: the characters of its arguments with those of its inputs, and of the result of a hit.
         task_id: that of its task, if it has one.
         ended: the record of that task, once it has ended and has been read.
     """

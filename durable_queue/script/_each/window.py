@@ -57,12 +57,13 @@ class Window:
         self._text = 0
         self._page = _CAUTIOUS_PAGE
         self._last_miss: Row | None = None
-        self._are_tasks_hits = False
+        # How many of the last tasks in a row have turned out to be hits.
+        self._hits_as_tasks = 0
 
     @property
     def has_room(self) -> bool:
         """Whether to read further rows. That waits until the window is half empty, so that many share a write."""
-        if self._are_tasks_hits and not self._is_idle:
+        if self._hits_as_tasks > self._most_rows // 2 and not self._is_idle:
             # Hits with files get tasks while earlier tasks are unfinished. Without this wait, that would never end.
             return False
         return not self._is_over(len(self.rows) * 2, self._text * 2) and not self._reader.is_at_end
@@ -82,7 +83,7 @@ class Window:
         row = self.rows.popleft()
         self._text -= row.size
         if row.ended is not None:
-            self._are_tasks_hits = row.ended.skipped
+            self._hits_as_tasks = self._hits_as_tasks + 1 if row.ended.skipped else 0
         self.has_just_got_room = not had_room and self.has_room
         return row
 
@@ -120,7 +121,6 @@ class Window:
         ask = partial(parts.internals.known_results, [row.draft for row in rows], is_idle=self._is_idle)
         known = parts.waiting.patiently(ask)
         for row in rows:
-            row.size = len(row.draft.payload_text)
             if found := known.get(row.draft.id):
                 row.hit = (found.value,)
                 row.size += found.size
