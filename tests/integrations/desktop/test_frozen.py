@@ -67,12 +67,26 @@ print(run(squares.bind(4), "script.db", progress=True))
 UNUSED = ("distributed", "dask", "trio", "pytest", "_pytest", "setuptools")
 
 
+def has_shared_library():
+    program = """
+from PyInstaller.depend.bindepend import get_python_library_path
+from PyInstaller.exceptions import PythonLibraryNotFoundError
+try:
+    print(get_python_library_path() or "")
+except PythonLibraryNotFoundError:
+    pass
+"""
+    return bool(subprocess.check_output([sys.executable, "-c", program]).strip())
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.long
 def test_a_frozen_program_runs_tasks_and_a_script_and_serves_the_dashboard(tmp_path, monkeypatch):
     """S34.3. One test, because the build takes most of the time. tqdm and `popen` are loaded late."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYINSTALLER_CONFIG_DIR", str(tmp_path))
+    if not has_shared_library():
+        pytest.skip("PyInstaller needs a libpython, which this Python lacks")
     (tmp_path / "app.py").write_text(PROGRAM)
     # PyInstaller does not follow an editable installation.
     options = [f"--paths={ROOT}", *(f"--exclude-module={name}" for name in UNUSED)]
