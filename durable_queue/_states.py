@@ -188,7 +188,7 @@ class DeadReason(Enum):
     INTERRUPTED = "interrupted"
     """Its process ended during its last attempt, or too often."""
     EXPIRED = "expired"
-    """It had not started by its expiry time."""
+    """It had not started by its expiry time, or had not succeeded by its `try_until`."""
     DEPENDENCY = "dependency"
     """A child did not complete, or a dependency did not and the policy is `fail`."""
 

@@ -30,7 +30,7 @@ class ReasonKind(Enum):
     POSTPONED = "postponed"
     """Its handler has asked to be called again later."""
     EXPIRED = "expired"
-    """It has not started in time."""
+    """It has not started in time, or its `try_until` has passed."""
     NO_HANDLER = "noHandler"
     """No handler is registered for its type: its attempt would fail."""
     LIMIT = "limit"
@@ -61,7 +61,7 @@ class ExplanationReason:
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
             `DEPENDENCY`, why a ready task waits: ``"same_key"``, ``"failed_work"`` or ``"retried_dependency"``,
             ``"earlier_run"``, or ``"last_run"``. It is ``"in_order"`` if `task_ids` begins with the first task in the
-            order of the group.
+            order of the group. For `EXPIRED` it is ``"try_until"`` if the task had started.
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
@@ -132,7 +132,7 @@ class Explanation:
             earlier release has answered: the fields below then have their defaults, whatever is stored.
         attempts: how many attempts have begun.
         max_attempts: how many it may have, as in `RetryPolicy`.
-        expires_at: when it is cancelled unless it has started; None if it cannot expire, or no longer can.
+        expires_at: when it is cancelled unless an attempt starts before; None if it cannot expire, or no longer can.
         cancel_requested: whether it was asked to stop while it ran.
         skipped: whether it was completed without running, because its result was cached or its effect found done.
         child_count: how many of its children are stored, their inputs included; a lower bound without `child_statuses`.

@@ -50,6 +50,7 @@ _OPTIONAL_FIELDS = {
     "attempts_reset": (False, "The default reference of a hand-off can repeat after a retry"),
     "is_replacing": (False, "A retry of many tasks also runs calls that a newer one has replaced"),
     "limit_key": (None, "For limit_by, the queue decodes the arguments of each ready task again"),
+    "try_until": (None, "try_for limits only the first attempt of a task, as expires_in does"),
     "last_failure.kind": (None, "The queue has to guess where a failure came from"),
     "last_failure.error_class": (None, "A failure does not name the module of its error"),
     "last_failure.refusals": (0, "Each RetryAfter uses up a retry"),
@@ -302,7 +303,9 @@ class RecordsArea(ContractBase):
             error_class="builtins.OSError",
             refusals=2,
         )
-        task = make_task(attempts_reset=True, is_replacing=True, limit_key="host", last_failure=failure)
+        task = make_task(
+            attempts_reset=True, is_replacing=True, limit_key="host", try_until=T0, last_failure=failure
+        )
         default, loss = _OPTIONAL_FIELDS[field]
         async with open_storage() as storage:
             await storage.save(task)

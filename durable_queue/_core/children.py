@@ -10,7 +10,8 @@ from durable_queue._basics.templates import renamed
 from durable_queue._core import transitions
 from durable_queue._core.admission import NO_CHILDREN, Draft, admit, refusal
 from durable_queue._core.concluding import conclude
-from durable_queue._core.dependencies import check_acyclic, evaluate_waiting
+from durable_queue._core.dependencies import check_acyclic, evaluate_waiting, settle
+from durable_queue._core.expiry import end_expired_among
 from durable_queue._core.failures import failure_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
@@ -95,15 +96,36 @@ async def conclude_with(
             outcome = Failed(failure=failure, may_retry=False)
         else:
             if record.children is not None:
-                # A child with a key may have ended long ago.
-                return next(iter(await evaluate_waiting(tx, [tx.put(record)])), record)
+                return await _put_parent(tx, record)
             task = record
     return conclude(tx, task, outcome, at=at, jitter=jitter, keep_failures=keep_failures)
+
+
+async def _put_parent(tx: Transaction, parent: StoredTask) -> StoredTask:
+    """Put a task that has just become a parent, and return its record. Its children may decide it at once."""
+    # A child with a key may have ended long ago.
+    parent = next(iter(await evaluate_waiting(tx, [tx.put(parent)])), parent)
+    if parent.try_until is not None and parent.try_until <= tx.now:
+        # The attempt has outlasted the limit. Otherwise this transaction could claim the inputs of the late children.
+        await settle(tx, await end_expired_among(tx, parent.output_ids))
+        return await tx.require(parent.id)
+    return parent
 
 
 def _with_ordered_owner(draft: Draft) -> Draft:
     is_in_tree = draft.record.parent_id is not None and draft.record.is_owned
     return draft._replace(record=changed(draft.record, has_ordered_owner=is_in_tree))
+
+
+def _with_limit(draft: Draft, limit: datetime) -> Draft:
+    """Give a child the `try_until` of its parent, unless it has a key, by which other tasks may share it."""
+    child = draft.record
+    if not child.is_owned:
+        return draft
+    limit = min(limit, child.try_until or limit)
+    return draft._replace(
+        record=changed(child, try_until=limit, expires_at=min(limit, child.expires_at or limit))
+    )
 
 
 async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -> StoredTask:
@@ -121,6 +143,9 @@ async def _add(tx: Transaction, task: StoredTask, new: NewTasks, at: datetime) -
         ]
     if task.held:
         drafts = [one._replace(record=changed(one.record, held=True, held_with_owner=True)) for one in drafts]
+    if task.try_until is not None:
+        # The inputs of a child need no limit of their own, because they are cancelled when the child expires.
+        drafts = [_with_limit(one, task.try_until) if one.name in new.outputs else one for one in drafts]
     if task.in_order or task.has_ordered_owner:
         drafts = list(map(_with_ordered_owner, drafts))
     id_of = await admit(

@@ -23,7 +23,7 @@ from durable_queue.outcomes import (
     Postponed,
     Requeued,
 )
-from durable_queue.tasks import StoredTask, TaskFailure, TaskStatus, kind_of
+from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 TEXT_LIMIT = 1_000
 """How many characters of an error's text the failure history keeps."""
@@ -92,7 +92,7 @@ def conclude(
             if task.cancel_requested:
                 # The reference stays on the record, so that a late report is recognised (S9.3).
                 record = transitions.cancel(record, at)
-    is_requeued_by_stop = is_stopped(task) and record.status is TaskStatus.PENDING
+    is_requeued_by_stop = is_stopped(task) and transitions.is_requeued(record)
     if keep_failures and record.last_failure is not task.last_failure and not is_requeued_by_stop:
         record = _with_history(record, keep_failures)
     return tx.finish(record, duration) if record.status.is_terminal else tx.put(record, event, duration)

@@ -7,6 +7,7 @@ from datetime import datetime
 
 import attrs
 
+from durable_queue._core.sentences import comes_too_late
 from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
 from durable_queue.tasks import TaskStatus
 
@@ -47,6 +48,8 @@ def _label(task: Explanation, now: datetime, *, has_consumer: bool) -> str:
     reasons = [one for one in task.reasons if not (has_consumer and one.kind is ReasonKind.QUEUE_IDLE)]
     if not reasons:
         return "Waiting to start"
+    if task.expires_at is not None and any(comes_too_late(task, one) for one in reasons):
+        return f"Expires in {_delay(task.expires_at, now)}"
     reason = _main_reason(reasons)
     if reason.outage:
         return "Waiting for the cluster"

@@ -12,7 +12,7 @@ from durable_queue._core.trees import walk
 from durable_queue._util.times import utc_time
 from durable_queue.clock import EPOCH, later
 from durable_queue.errors import TaskStateError
-from durable_queue.storage._ordering import can_expire
+from durable_queue.storage._ordering import expiry_of
 from durable_queue.tasks import StoredTask, TaskStatus, has_time_from_owner
 
 
@@ -85,9 +85,9 @@ def _check_has_time(task: StoredTask) -> None:
 
 
 def _check_expiry(task: StoredTask, at: datetime) -> None:
-    if can_expire(task) and task.expires_at is not None and task.expires_at <= at:
+    if (expiry := expiry_of(task)) is not None and expiry <= at:
         raise TaskStateError(
-            f"task {task.id!r} expires at {utc_time(task.expires_at)}, so it could not start at {utc_time(at)}; "
+            f"task {task.id!r} expires at {utc_time(expiry)}, so it could not start at {utc_time(at)}; "
             "give an earlier time, or cancel it and enqueue a new task"
         )
 

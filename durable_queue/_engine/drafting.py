@@ -248,11 +248,11 @@ class Drafting:
         """Tell a simulation of a new task, and warn of a time that was meant for the real clock."""
         if self._drafter.pacer is not None:
             self._drafter.pacer.note_new_task(task_id)
-        for option in "run_at", "expires_at":
+        for option in "run_at", "expires_at", "try_until":
             if is_past_only_by_default(self._drafter.clock, options.get(option)):
                 task_type.notices.warn(time_is_of_real_clock(option))
-                if option == "expires_at" and (simulation := simulation_of(self._drafter.clock)):
-                    simulation.warn_of_expiry(task_type.name, options[option])
+                if option != "run_at" and (simulation := simulation_of(self._drafter.clock)):
+                    simulation.warn_of_expiry(task_type.name, option, options[option])
 
     def _encode_wrapped(self, node: Node, task_type: WrappedType, record: Any) -> Sequence[str]:
         """Encode a call by the wrapper's parameters, or else by those of the function itself."""

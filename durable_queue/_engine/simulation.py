@@ -71,7 +71,7 @@ class Simulation(Protocol):
     def random_bytes(self, count: int, /) -> bytes:
         """Return bytes for new ids."""
 
-    def warn_of_expiry(self, task_type: str, expires_at: datetime, /) -> None:
+    def warn_of_expiry(self, task_type: str, option: str, expires_at: datetime, /) -> None:
         """Warn of a new task that has expired only because the clock begins in 2030."""
 
     def stand_in_for(self, task_type: Any, /) -> Callable[..., Any] | None:

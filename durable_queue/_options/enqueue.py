@@ -54,6 +54,8 @@ class _CommonOptions(TypedDict, total=False):
     delay: Duration | None
     expires_at: datetime | None
     expires_in: Duration | None
+    try_until: datetime | None
+    try_for: Duration | None
     metadata: Mapping[str, str] | None
 
 
@@ -113,8 +115,7 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         "group": _optional_name(options, "group"),
         "in_order": _is_in_order(options),
         "name": label(options.get("name")),
-        "next_attempt_at": _instant(options, "run_at", "delay", now, past_is_none=True),
-        "expires_at": _instant(options, "expires_at", "expires_in", now, past_is_none=False),
+        **_time_fields(options, now),
         "metadata_text": _metadata_text(options.get("metadata")),
     }
 
@@ -163,7 +164,7 @@ def merged_options(first: Mapping[str, Any], then: Mapping[str, Any]) -> dict[st
     """Return known options with later ones on top. None replaces nothing; dependencies and metadata add up."""
     merged = dict(first)
     given = {name: value for name, value in then.items() if value is not None}
-    for pair in ("run_at", "delay"), ("expires_at", "expires_in"):
+    for pair in ("run_at", "delay"), ("expires_at", "expires_in"), ("try_until", "try_for"):
         if not given.keys().isdisjoint(pair):
             merged |= dict.fromkeys(pair)
     if "depends_on" in first and "depends_on" in given:
@@ -240,6 +241,21 @@ def _check_priority(value: object) -> int:
     if not -PRIORITY_BOUND <= value < PRIORITY_BOUND:
         raise ValueError("priority must fit a signed 32-bit integer")
     return value
+
+
+def _time_fields(options: Mapping[str, Any], now: datetime) -> dict[str, datetime | None]:
+    start = _instant(options, "run_at", "delay", now, past_is_none=True)
+    expires_at = _instant(options, "expires_at", "expires_in", now, past_is_none=False)
+    try_until = _instant(options, "try_until", "try_for", now, past_is_none=False)
+    if try_until is not None:
+        if start is not None and start >= try_until and options.get("try_for") is not None:
+            raise ValueError(
+                "try_for counts from the enqueue, so this task would expire before its delay or run_at; "
+                "add that wait to try_for"
+            )
+        # The storages index only `expires_at`.
+        expires_at = min(try_until, expires_at or try_until)
+    return {"next_attempt_at": start, "expires_at": expires_at, "try_until": try_until}
 
 
 def _instant(

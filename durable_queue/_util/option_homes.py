@@ -14,7 +14,7 @@ HOMES = {
     ),
     "one call, as in function.bind(...).options({}=...)": (
         "key priority delay run_at expires_in expires_at depends_on on_dependency_failure group in_order name "
-        "metadata idempotency_key deduplication_key deduplicate_running"
+        "metadata idempotency_key deduplication_key deduplicate_running try_for try_until"
     ),
     "an enqueue, as in queue.enqueue(call, {}=...)": "replace max_delay",
     "a schedule, as in queue.schedule(name, call, {}=...)": "every cron timezone",

@@ -77,6 +77,7 @@ def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each fie
     copy.in_order = task.in_order
     copy.reached_front = task.reached_front
     copy.has_ordered_owner = task.has_ordered_owner
+    copy.try_until = task.try_until
     return copy
 
 

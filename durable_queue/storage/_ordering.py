@@ -52,9 +52,16 @@ def can_expire(task: StoredTask) -> bool:
     )
 
 
+def expiry_of(task: StoredTask) -> datetime | None:
+    """Return when a waiting task expires unless an attempt starts before, or None."""
+    if can_expire(task):
+        return task.expires_at
+    return task.try_until if task.status in CLAIMABLE_STATUSES else None
+
+
 def is_expired(task: StoredTask, now: datetime) -> bool:
-    """Whether a task has to be cancelled at `now` because it has not started in time."""
-    return can_expire(task) and task.expires_at is not None and task.expires_at <= now
+    """Whether a task has to be cancelled at `now` because it is too late for its next attempt."""
+    return (expiry := expiry_of(task)) is not None and expiry <= now
 
 
 def dependencies_first(edges: Mapping[str, Sequence[str]]) -> list[str]:

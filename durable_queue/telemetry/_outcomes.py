@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from durable_queue._core.transaction import EventKind
+from durable_queue._core.transitions import is_requeued
 from durable_queue._engine.attempts.references import is_on_cluster
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
@@ -33,6 +34,8 @@ def end_of(task: StoredTask, event: EventKind | None) -> End | None:
         return None
     if event == "postponed":
         return End("postponed")
+    if is_requeued(task):
+        return End("requeued")
     failure = task.last_failure if task.status in (TaskStatus.RETRY_SCHEDULED, TaskStatus.FAILED) else None
     return End(_OUTCOMES[task.status], None if failure is None else failure.error_type)
 

@@ -70,7 +70,7 @@ class Block:
         others = (engine_of(one).status for one in self.queues if one is not queue)
         return any(one.is_started and one.loop is not None and not one.loop.is_closed() for one in others)
 
-    def warn_of_expiry(self, task_type: str, expires_at: datetime) -> None:
+    def warn_of_expiry(self, task_type: str, option: str, expires_at: datetime) -> None:
         """Give a Python warning, once for each type. A test that passes does not show its log."""
         # A round time near the clock's start is the test's own, such as ``clock.now() - timedelta(days=90)``.
         is_real = expires_at.microsecond or expires_at - SystemQueueClock().now() < FAKE_START - expires_at
@@ -80,7 +80,7 @@ class Block:
         try:
             warnings.warn(
                 f"a task of {task_type!r} has expired on arrival, because the simulated clock begins in the year 2030. "
-                "If its expires_at comes from datetime.now, use simulate(start=datetime.now(UTC))",
+                f"If its {option} comes from datetime.now, use simulate(start=datetime.now(UTC))",
                 RuntimeWarning,
                 stacklevel=1,
             )

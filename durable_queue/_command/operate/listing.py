@@ -161,6 +161,7 @@ async def show(store: Store, options: Namespace, out: Output) -> int:
         ("type", task.type if task.name else ""),
         ("enqueued", f"{describe_time(task.created_at, with_date=True)}, priority {task.priority}{group}"),
         ("expires", describe_time(task.expires_at) if task.expires_at and not task.attempts else ""),
+        ("try until", describe_time(task.try_until) if task.try_until else ""),
         ("report due", describe_time(task.hand_off_deadline) if task.hand_off_deadline else ""),
         ("schedule", task.schedule.name if task.schedule else ""),
         ("interruptions", str(task.interruptions or "")),

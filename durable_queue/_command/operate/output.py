@@ -153,6 +153,8 @@ class Output:
             return f"{'needs' if is_plain else 'waits for'} {describe_needs(task, related, family)}"
         if task.next_attempt_at is not None and task.next_attempt_at > now:
             due = f"due {describe_time(task.next_attempt_at)}"
+            if task.try_until is not None and task.try_until <= task.next_attempt_at:
+                due = f"expires {describe_time(task.try_until)}"
             return (
                 f"{due}, after {self.error_of(task)}" if task.last_failure and not task.is_postponed else due
             )

@@ -60,7 +60,7 @@ def log_event(event: QueueEvent) -> None:
         case TaskHandedOff():
             _log(logging.INFO, event, f"is handed off (attempt {event.attempt})")
         case TaskCancelled() if kind_of(event.failure) == "expired":
-            _log(logging.INFO, event, "has expired: it had not started in time")
+            _log(logging.INFO, event, "has expired")
         case TaskCancelled():
             _log(logging.INFO, event, "is cancelled")
         case EventsMissed():

@@ -8,12 +8,13 @@ from typing import Any
 
 from durable_queue import events
 from durable_queue._core.transaction import EventKind, Transaction
+from durable_queue._core.transitions import is_requeued
 from durable_queue._engine.events.subscriptions import Subscription
 from durable_queue.capabilities import ExternalChanges
 from durable_queue.clock import QueueClock
 from durable_queue.events import QueueEvent
 from durable_queue.health import ProgressReport
-from durable_queue.tasks import StoredTask, TaskStatus
+from durable_queue.tasks import StoredTask
 
 _CLASSES: dict[EventKind, type[QueueEvent]] = {
     "enqueued": events.TaskEnqueued,
@@ -128,8 +129,8 @@ def _event(kind: EventKind, task: StoredTask, duration: timedelta | None, now: d
         case "cancelled":
             return events.TaskCancelled(**about, failure=failure)
         case "retry_scheduled" if failure:
-            # A requeued task is pending, with one attempt less.
-            attempt = task.attempts + (task.status is TaskStatus.PENDING)
+            # A requeued task has one attempt less.
+            attempt = task.attempts + is_requeued(task)
             return events.TaskRetryScheduled(
                 **about, attempt=attempt, failure=failure, next_attempt_at=due, duration=duration
             )

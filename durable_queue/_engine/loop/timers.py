@@ -9,11 +9,11 @@ The flags err in one direction only. A needless check costs one read, but a miss
 
 from __future__ import annotations
 
-import heapq
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from datetime import datetime, timedelta
 
 from durable_queue._core.transaction import Transaction
+from durable_queue._engine.loop.deadlines import Deadlines, deadline_of
 from durable_queue._engine.run_status import RunStatus
 from durable_queue._util.loops import call_in
 from durable_queue.capabilities import Capability
@@ -64,8 +64,7 @@ class Timers:
         self.generation = 0
         self.next_due: datetime | None = None
         self.next_expiry: datetime | None = None
-        # A heap of the deadlines of hand-offs, with the ids of their tasks.
-        self._deadlines: list[tuple[datetime, str]] = []
+        self._deadlines = Deadlines()
         self.poll_timer: TimerHandle | None = None
         self._storage = storage
         self._clock = clock
@@ -100,7 +99,7 @@ class Timers:
         for timer in filter(None, (self._timer, self.poll_timer)):
             timer.cancel()
         self._timer = self.poll_timer = self._armed_for = None
-        self._deadlines.clear()
+        self._deadlines = Deadlines()
         self.may_be_ready = self.needs_housekeeping = self.has_changed = self._is_poll_due = False
 
     def wake_to_claim(self) -> None:
@@ -151,7 +150,10 @@ class Timers:
 
     def observe(self, tx: Transaction) -> None:
         """Move the bounds by a stored transaction."""
-        for task in tx.records.values():
+        for task_id, task in tx.records.items():
+            if task_id in self._deadlines.by_id:
+                self._deadlines.set(task_id, task and deadline_of(task))
+                self.has_changed = True
             if task is None or task.status is TaskStatus.CANCELLED:
                 if self.next_due is not None:
                     # `next_due` may have been the time of this task.
@@ -174,26 +176,25 @@ class Timers:
                 and (self.next_expiry is None or expiry < self.next_expiry)
             ):
                 self.next_expiry, self._nothing_expired_at, self.has_changed = expiry, None, True
-            if task.hand_off_deadline is not None:
+            if task.hand_off_deadline is not None or task.try_until is not None:
                 self.add_deadline(task)
 
     def add_deadline(self, task: StoredTask) -> None:
-        """Remember the deadline of a task, if it is handed off with one."""
-        if task.status is TaskStatus.RUNNING and task.hand_off_deadline is not None:
-            heapq.heappush(self._deadlines, (task.hand_off_deadline, task.id))
+        """Remember the deadline of a task, if it is handed off with one or waits for a retry with `try_until`."""
+        if (deadline := deadline_of(task)) is not None:
+            self._deadlines.set(task.id, deadline)
             self.has_changed = True
 
-    def take_deadlines(self, now: datetime) -> list[tuple[datetime, str]]:
-        """Remove and return the deadlines that have passed, each with the id of its task."""
-        passed = []
-        while self._deadlines and self._deadlines[0][0] <= now:
-            passed.append(heapq.heappop(self._deadlines))
+    def take_deadlines(self, now: datetime) -> dict[str, datetime]:
+        """Remove and return a batch of the deadlines that have passed, by the id of their task."""
+        passed = self._deadlines.take(now, HOUSEKEEPING_BATCH)
+        self.needs_housekeeping |= len(passed) == HOUSEKEEPING_BATCH
+        self.has_changed |= bool(passed)
         return passed
 
-    def put_back_deadlines(self, deadlines: Iterable[tuple[datetime, str]]) -> None:
+    def put_back_deadlines(self, deadlines: Mapping[str, datetime]) -> None:
         """Undo `take_deadlines` for a transaction that was not written."""
-        for deadline in deadlines:
-            heapq.heappush(self._deadlines, deadline)
+        self._deadlines.put_back(deadlines)
 
     async def read_bounds(self) -> None:
         """Read the bounds that are unknown."""
@@ -243,7 +244,7 @@ class Timers:
         bounds = (
             self.next_due if can_claim else None,
             self.next_expiry,
-            self._deadlines[0][0] if self._deadlines else None,
+            self._deadlines.first(),
         )
         later = [at for at in bounds if at and at > now]
         wanted = RECHECK_EVERY if is_stuck else (min(later) if later else None)
@@ -300,7 +301,7 @@ class Timers:
                 is_stuck, self._is_expiry_known = True, False
             else:
                 self.needs_housekeeping = True
-        if self._deadlines and self._deadlines[0][0] <= now:
+        if (deadline := self._deadlines.first()) is not None and deadline <= now:
             self.needs_housekeeping = True
         return is_stuck
 

@@ -7,13 +7,14 @@ from functools import partial
 
 from tests.generated.model.changes import story_of_changes, story_of_one_key, story_of_retries
 from tests.generated.model.databases import postgres_schema, sqlite_file
+from tests.generated.model.limits import story_of_limits
 from tests.generated.model.pauses import story_of_pauses
 from tests.generated.model.stories import story
 from tests.generated.model.walk import go, tell_stories
 
 STORIES = {
-    False: (story, story_of_changes, story_of_pauses),
-    True: (story, story_of_changes, story_of_retries, story_of_one_key),
+    False: (story, story_of_changes, story_of_pauses, story_of_limits),
+    True: (story, story_of_changes, story_of_retries, story_of_one_key, story_of_limits),
 }
 """The kinds of stories, by whether their tasks have deduplication keys."""
 

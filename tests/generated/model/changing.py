@@ -33,7 +33,7 @@ class ChangingOracle(Oracle):
 
     def _move(self, item: Item, at: datetime) -> None:
         """S6.12."""
-        if item.status == "running" or item.children or _expires_by(item, at):
+        if item.status == "running" or item.children or item.expires_by(at):
             raise RefusedError("TaskStateError")
         due = at if at > self.now else None
         inputs = self._below([item], _is_waiting_input)
@@ -42,7 +42,7 @@ class ChangingOracle(Oracle):
             is_later = due is not None and (one.due is None or one.due < due)
             has_own_time = one.due is not None and not one.has_turn_time
             if not has_own_time and one.due != due and not (is_later and one.id in needed):
-                if _expires_by(one, at):
+                if one.expires_by(at):
                     raise RefusedError("TaskStateError")
                 one.due, one.has_turn_time = due, due is not None
         item.due, item.has_turn_time = at if item.status == "retryScheduled" else due, False
@@ -94,10 +94,6 @@ class ChangingOracle(Oracle):
             for name, node in plan.nodes.items()
         }
         super()._add_tasks(item, how, attrs.evolve(plan, nodes=nodes))
-
-
-def _expires_by(item: Item, at: datetime) -> bool:
-    return item.expires is not None and item.attempts == 0 and item.expires <= at
 
 
 def _is_waiting_input(item: Item) -> bool:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
@@ -22,6 +22,7 @@ from tests.generated.model.plans import DEFAULT, FUNCTIONS, PAUSES, RERUN, SECRE
 ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 REOPENABLE = ("failed", "cancelled")
 MOST_INTERRUPTIONS = 3
+NEVER = datetime.max.replace(tzinfo=UTC)
 
 POSTPONEMENT = timedelta(hours=2)
 RATES = {timedelta(hours=2): 2, timedelta(hours=6): 3}
@@ -54,6 +55,7 @@ class Item:
         parent: the task that has stored it as a child, or as the input of one.
         due: the earliest start.
         expires: when it is cancelled unless it has started.
+        limit: the time from which none of its attempts starts.
         asked_to_stop: whether a running one was cancelled.
         with_parent: whether that, or its end, came from an ancestor; it stays when the request is withdrawn.
         is_interrupted: whether a hold is stopping its handler; not stored.
@@ -85,6 +87,7 @@ class Item:
     status: str
     due: datetime | None
     expires: datetime | None
+    limit: datetime | None = None
     is_input: bool = False
     is_input_of_root: bool = False
     inherits_group: bool = False
@@ -125,6 +128,12 @@ class Item:
     planned_for: datetime | None = None
     is_extra: bool = False
     claimed_priority: int = attrs.field(default=0, eq=False)
+
+    def expires_by(self, at: datetime) -> bool:
+        """S8.1, S8.4: whether it is too late for its next attempt by some time."""
+        if not self.is_active or self.status == "running" or self.children:
+            return False
+        return (self.limit or NEVER) <= at or (self.attempts == 0 and (self.expires or NEVER) <= at)
 
     @property
     def depends_on(self) -> tuple[str, ...]:
@@ -268,7 +277,8 @@ class Oracle:
 
     def next_moment(self) -> datetime | None:
         """Return when something may happen next by itself."""
-        times = [time for item in self.items.values() if item.is_active for time in (item.due, item.expires)]
+        active = [item for item in self.items.values() if item.is_active]
+        times = [time for item in active for time in (item.due, item.expires, item.limit)]
         times += [self.now + (start + span - self.elapsed) for start in self._rated_starts for span in RATES]
         times += [self._end_of(pause) for pause in self.pauses.values()]
         times += [self.now + (self._makes_up_from - self.elapsed)] if self._after_expired else []
@@ -294,7 +304,7 @@ class Oracle:
             if task_id in pause.asked_by and self._end_of(pause) > self.now:
                 self.pauses[owner] = Pause(self.elapsed, self.now, frozenset())
                 for item in filter(None, map(self.items.get, pause.asked_by)):
-                    if item.status == "retryScheduled" and self.now < item.due <= pause.ends_at:
+                    if item.status == "retryScheduled" and self.now < (item.due or self.now) <= pause.ends_at:
                         item.due = self.now
 
     # What callers do.
@@ -341,8 +351,14 @@ class Oracle:
                 parent=parents[name],
                 status="waiting" if dependencies else "pending",
                 due=None if node.delay is None else self.now + node.delay,
-                expires=None if node.expires_in is None else self.now + node.expires_in,
+                expires=node.start_within and self.now + node.start_within,
+                limit=node.try_for and self.now + node.try_for,
             )
+            if by and by.limit and task_id in returned and new[task_id].is_owned:
+                # S8.6.
+                child = new[task_id]
+                child.limit = min(by.limit, child.limit or by.limit)
+                child.expires = min(child.limit, child.expires or child.limit)
         if _closes_ring({}, {item.id: item.depends_on for item in new.values()}):
             raise RefusedError("DependencyCycleError")
         self._give_turns(new, ids, {plan.ids[name] for name in plan.asked})
@@ -906,7 +922,7 @@ class Oracle:
         elif how == "postpone":
             item.status, item.due, item.was_set_back = "retryScheduled", self.now + POSTPONEMENT, True
             item.attempts = item.interruptions = 0
-            item.expires = item.planned_at = None
+            item.expires, item.planned_at = item.limit, None
             self.events.append(("TaskPostponed", item.id))
         else:
             self.events.append(("TaskHandedOff", item.id))
@@ -1000,8 +1016,10 @@ class Oracle:
 
     @staticmethod
     def _requeue(item: Item) -> None:
-        item.status, item.was_set_back, item.expires = "pending", True, None
         item.attempts -= 1
+        item.status = "retryScheduled" if item.limit and item.attempts else "pending"
+        item.was_set_back, item.expires = True, item.limit
+        item.planned_at = None
 
     def change_queue(self) -> None:
         """S1.9, S14.3, S14.16, S18.3: forget what only the memory of a queue holds."""
@@ -1057,7 +1075,7 @@ class Oracle:
             # S18.3: the write of an expiry may have a claim too. On an atomic storage it always has the best ones.
             (not self._keeps_children and self._next_start() in self._after_expired and self._make_up())
             or self._expire(
-                [item for item in self._overdue() if self._is_prompt or self._is_judged(item, noticed)]
+                [item for item in self._overdue() if self._is_on_time(item) or self._is_judged(item, noticed)]
             )
             or self._judge(self.items)
             or self._cancel_inputs_of_expired(noticed)
@@ -1078,11 +1096,12 @@ class Oracle:
     # The clauses.
 
     def _overdue(self) -> Iterator[Item]:
-        """S8.1: not started by its time."""
-        for item in self.items.values():
-            unstarted = item.is_active and item.status != "running" and item.attempts == 0
-            if unstarted and item.expires is not None and item.expires <= self.now:
-                yield item
+        """S8.1, S8.4."""
+        return (item for item in self.items.values() if item.expires_by(self.now))
+
+    def _is_on_time(self, item: Item) -> bool:
+        """S8.2: whether its expiry is noticed at once."""
+        return self._is_prompt or (item.status == "retryScheduled" and (item.limit or NEVER) <= self.now)
 
     def _is_judged(self, item: Item, noticed: Collection[str]) -> bool:
         return item.id in noticed and item.status == "waiting"
@@ -1377,7 +1396,7 @@ class Oracle:
         item.status = "waiting"
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
-        item.expires = None
+        item.expires = item.limit = None
         if item.has_started or (item.due and item.due <= self.now):
             item.due = None
         if self._verdict(item) == "released":

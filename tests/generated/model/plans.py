@@ -74,6 +74,7 @@ class Node:
     metadata: Mapping[str, str] | None = None
     delay: timedelta | None = None
     expires_in: timedelta | None = None
+    try_for: timedelta | None = None
     is_turn_beside: bool = False
     deduplicate_running: bool = True
     most: int = 1
@@ -83,6 +84,11 @@ class Node:
     def secret(self) -> str:
         """What its arguments have."""
         return f"{SECRET}{self.version or ''}"
+
+    @property
+    def start_within(self) -> timedelta | None:
+        """How long its first attempt may be in coming."""
+        return min(filter(None, (self.expires_in, self.try_for)), default=None)
 
     @property
     def idempotency_key(self) -> str | None:

@@ -120,6 +120,7 @@ class Tasks:
             "metadata": node.metadata if self._with_metadata else None,
             "delay": node.delay,
             "expires_in": node.expires_in,
+            "try_for": node.try_for,
             "retry_policy": RetryPolicy.fixed(max_attempts=node.most, delay=node.wait),
         }
         return {name: value for name, value in options.items() if value is not None}

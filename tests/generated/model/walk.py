@@ -95,6 +95,7 @@ def options(draw: st.DrawFn) -> dict[str, Any]:
     """Options of one task, mostly left out."""
     key = draw(st.sampled_from((None,) * 6 + ("k1", "k2", "d1", "d2")))
     type_ = draw(st.sampled_from(("free", "free", "single", "rated", *FUNCTIONS)))
+    delay, try_for = draw(st.none() | st.none() | HOURS), draw(st.none() | st.none() | HOURS)
     return {
         "type": type_,
         "lane": draw(st.sampled_from(("a", "b", None))) if type_ == "limited" else None,
@@ -104,7 +105,8 @@ def options(draw: st.DrawFn) -> dict[str, Any]:
         "deduplication_key": key if key in ("d1", "d2") else None,
         "group": draw(st.sampled_from((None, None, "g1", "g2"))),
         "metadata": draw(st.sampled_from((None, None, *METADATA))),
-        "delay": draw(st.none() | st.none() | HOURS),
+        "delay": delay,
+        "try_for": try_for and try_for + (delay or timedelta(0)),
         "expires_in": draw(st.none() | st.none() | HOURS),
         "most": draw(st.integers(1, 3)),
         "wait": draw(st.just(timedelta(0)) | HOURS),

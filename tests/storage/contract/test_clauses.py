@@ -53,6 +53,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "inOrder",
             "reachedFront",
             "hasOrderedOwner",
+            "tryUntil",
         ),
     }
 
@@ -89,6 +90,7 @@ def test_the_full_record_has_no_default():
         "in_order",
         "reached_front",
         "has_ordered_owner",
+        "try_until",
     ]
 
 

@@ -32,6 +32,7 @@ FULL = full_task(
     call_form=("", "ü", "**options"),
     **dict.fromkeys(["is_input", "inherits_group", "has_turn_time", "held_with_owner", "runs_once"], True),
     is_replacing=True,
+    try_until=datetime(2030, 1, 1, 0, 0, 0, 1, tzinfo=UTC),
     has_ordered_owner=True,
     in_order=True,
     **dict.fromkeys(["turn", "behind", "outlasts", "held_spawns"], frozenset({"ü", "a"})),

@@ -157,8 +157,9 @@ def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) 
     due = node.delay and step.now + node.delay
     due = due and min(due, task.created_at + act.max_delay) if act.max_delay else due
     if task.started_at is None:
-        times = (due, node.expires_in and step.now + node.expires_in)
-        assert (task.next_attempt_at, task.expires_at) == times, f"{answer} lacks the times {times}"
+        times = (due, *(span and step.now + span for span in (node.start_within, node.try_for)))
+        found = (task.next_attempt_at, task.expires_at, task.try_until)
+        assert found == times, f"{answer} lacks the times {times}"
     else:
         assert (due or step.now) <= step.now, f"{answer} starts before {due}"
 

@@ -72,7 +72,9 @@ class Step:
         ]
 
     def is_overdue(self, task: StoredTask) -> bool:
-        """S8.1."""
+        """S8.1, S8.4."""
+        if task.try_until is not None and task.try_until <= self.now:
+            return task.status is not TaskStatus.RUNNING and task.children is None
         is_unstarted = task.attempts == 0 and task.status is not TaskStatus.RUNNING
         return is_unstarted and task.expires_at is not None and task.expires_at <= self.now
 
