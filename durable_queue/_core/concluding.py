@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 import attrs
 
 from durable_queue._core import transitions
+from durable_queue._core.expiry import end_expired
 from durable_queue._core.failures import interrupted_failure, is_stopped, parked_failure
 from durable_queue._core.transaction import EventKind, Transaction
 from durable_queue._core.transitions import changed
@@ -23,6 +24,7 @@ from durable_queue.outcomes import (
     Postponed,
     Requeued,
 )
+from durable_queue.storage._ordering import is_expired
 from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 TEXT_LIMIT = 1_000
@@ -95,7 +97,11 @@ def conclude(
     is_requeued_by_stop = is_stopped(task) and transitions.is_requeued(record)
     if keep_failures and record.last_failure is not task.last_failure and not is_requeued_by_stop:
         record = _with_history(record, keep_failures)
-    return tx.finish(record, duration) if record.status.is_terminal else tx.put(record, event, duration)
+    if record.status.is_terminal:
+        return tx.finish(record, duration)
+    # The event goes out even if the task expires now, because only that event has the attempt's error.
+    tx.put(record, event, duration)
+    return end_expired(tx, record) if record.try_until is not None and is_expired(record, at) else record
 
 
 def _after_failure(task: StoredTask, outcome: Failed, at: datetime, jitter: float) -> StoredTask:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from durable_queue._operator.display import cut, describe_arguments, describe_count, label, short_id, visible
+from durable_queue.errors import error_before_expiry
 from durable_queue.script._messages import Messages, edit_repeats_calls
 from durable_queue.script._stored_run import StoredRun
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
@@ -91,6 +92,8 @@ def with_arguments(task: StoredTask, run: StoredRun, messages: Messages) -> str:
 
 
 def _how(task: StoredTask) -> str:
+    if before := error_before_expiry(task):
+        return f"expired after {before.error_type}"
     failure = task.last_failure
     is_cancelled = task.status is TaskStatus.CANCELLED and kind_of(failure) != "expired"
     return "cancelled" if failure is None or is_cancelled else f"with {failure.error_type}"
@@ -98,5 +101,6 @@ def _how(task: StoredTask) -> str:
 
 def first_line(task: StoredTask) -> str:
     """Return a colon and the first line of a task's error, shortened; nothing if the error has no text."""
-    line = task.last_failure.error.strip().partition("\n")[0] if task.last_failure else ""
+    failure = error_before_expiry(task) or task.last_failure
+    line = failure.error.strip().partition("\n")[0] if failure else ""
     return line and f": {visible(cut(line, _WIDTH_OF_ERROR))}"

@@ -260,12 +260,13 @@ def open_queue(guide, file, clock, gate=None):
 
 
 def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock):
-    post = guide.post_within_a_day
+    post = guide.post
     server.fate = lambda body: 503
     with BlockingQueue("late.db", tasks=[post], gates={"server": ManualGate()}, clock=clock) as queue:
 
         def send(title):
-            return queue.enqueue(post.bind("/items/7", {"title": title}), group="7", in_order=True)
+            call = post.bind("/items/7", {"title": title})
+            return queue.enqueue(call, group="7", in_order=True, try_for=timedelta(days=1))
 
         def sleep_through(hours):
             # Without the pause, the queue's thread could retry at any time on the way.
@@ -283,7 +284,7 @@ def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock):
         server.fate = lambda body: 200
         sleep_through(2)
 
-        assert [one.status for one in queue.wait_all(ids)] == ["failed", "failed", "completed"]
+        assert [one.status for one in queue.wait_all(ids)] == ["cancelled", "cancelled", "completed"]
     assert server.applied["/items/7"] == [{"title": "Soy milk"}]
 
 

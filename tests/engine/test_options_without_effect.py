@@ -233,6 +233,7 @@ async def test_a_coroutine_that_completes_long_after_a_cancel_gets_a_warning(
         (9, {"expires_in": HOUR, "group": "chat", "in_order": True}, 1),
         (9, {"expires_in": HOUR}, 0),
         (math.inf, {"expires_in": 9 * HOUR, "group": "chat", "in_order": True}, 0),
+        (math.inf, {"expires_in": HOUR, "try_for": 9 * HOUR}, 0),
         (math.inf, {}, 0),
     ],
 )

@@ -136,6 +136,7 @@ MEASURED = {
     "register timeout": lambda b, v: b.timeout(v),
     "enqueue delay": lambda b, v: b.stored("next_attempt_at", work.bind(), delay=v),
     "enqueue expires_in": lambda b, v: b.stored("expires_at", work.bind(), expires_in=v),
+    "enqueue try_for": lambda b, v: b.stored("try_until", work.bind(), try_for=v),
     "options delay": lambda b, v: b.stored("next_attempt_at", work.bind().options(delay=v)),
     "schedule every": lambda b, v: b.schedule("next_attempt_at", every=v),
     "stop grace": lambda b, v: b.hanging("stop", grace=v),

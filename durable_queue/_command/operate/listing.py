@@ -36,6 +36,7 @@ from durable_queue._operator.display import (
     visible,
 )
 from durable_queue._operator.states import STATUSES, cause_id, state_of
+from durable_queue.errors import error_before_expiry
 from durable_queue.retry import attempts_text, of_attempts
 from durable_queue.storage._ordering import order_key
 from durable_queue.tasks import format_instant
@@ -192,8 +193,8 @@ async def show(store: Store, options: Namespace, out: Output) -> int:
     if out.is_json:
         out.record(out.task_json(task) | {"neededBy": dependents, "steps": steps})
     out.table([row for row in rows if row[1]])
-    if out.shows_payloads and task.last_failure is not None:
-        for line in (task.last_failure.stack_trace or "").splitlines():
+    if out.shows_payloads and (failure := error_before_expiry(task) or task.last_failure):
+        for line in (failure.stack_trace or "").splitlines():
             out.say(line, "dim")
     return 0
 

@@ -8,6 +8,7 @@ import pytest
 
 from durable_queue import TaskStarted
 from tests.generated.model.changes import Move, story_of_changes
+from tests.generated.model.limits import story_of_limits
 from tests.generated.model.oracle import Oracle
 from tests.generated.model.pauses import story_of_pauses
 from tests.generated.model.plans import Node, Use
@@ -62,6 +63,21 @@ def test_the_latest_call_wins_and_tasks_move_in_each_state(keys, kind, more):
 def test_no_task_starts_during_a_pause_of_its_type_or_key():
     """S14.16, S14.17."""
     tell_stories(range(1, 13), draw=story_of_pauses)
+
+
+@pytest.mark.parametrize("keys", [False, True])
+def test_no_attempt_starts_after_its_limit(keys):
+    """S8.3 to S8.7."""
+    tell_stories(range(1, 13), draw=story_of_limits, keys=keys)
+
+
+def test_the_law_of_limits_finds_a_late_start(monkeypatch):
+    monkeypatch.setattr("durable_queue.storage._ordering.expiry_of", lambda task: None)
+    node = Node(name="n0", most=2, wait=2 * HOUR, try_for=HOUR)
+    events = [Event("enqueue", growth=Growth([node], ("n0",))), Event("raise"), Event("wait"), Event("wait")]
+
+    with pytest.raises(AssertionError, match="after its limit"):
+        tell(events, keys=True)
 
 
 def test_a_waiting_cleanup_does_not_hide_the_next_task_of_its_limit_key():
