@@ -1,12 +1,16 @@
-"""What the cache compares of a call, apart from its files: the name of its entry, and the state of its function."""
+"""What the cache compares of a call, apart from its files: the name of its entry, and the state of its function.
+
+This is outside the package `caching`, because a queue that runs no tasks has to name entries too.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from durable_queue._basics.facts import facts_text
 from durable_queue._basics.templates import Results, filled
@@ -15,12 +19,62 @@ from durable_queue._caching.files import parts_of, paths_among
 from durable_queue._caching.states import State
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._util.json_text import SCALARS, unlimited_text
+from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec
+from durable_queue.serialization._untyped import comparable_json
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
     from durable_queue._caching.code.code import Code
     from durable_queue._caching.code.variables import Place
+
+BY_VALUE = "cache_by"
+"""Stands where the other entries have their arguments and the digest of their code."""
+
+
+class IdentifiedCall(NamedTuple):
+    """A task for which `cache_by` has returned a value.
+
+    Attributes:
+        task: its record.
+        name: the name of its entry in the cache.
+        value: what `cache_by` has returned, as JSON.
+    """
+
+    task: StoredTask
+    name: str
+    value: str
+
+    def earlier_names(self, task_type: TaskType) -> list[str]:
+        """Return the names of the entries of earlier versions that count for it, the latest one last."""
+        versions = range(1, task_type.version) if task_type.migrate is not None else ()
+        return [entry_name(task_type.name, version, BY_VALUE, self.value) for version in versions]
+
+
+def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> IdentifiedCall | None:
+    """Return the call of a task; None if `cache_by` says that this call is not cached.
+
+    Raises:
+        PayloadError: the arguments do not decode, or `cache_by` gives no value that can be stored.
+    """
+    assert task_type.cache_by is not None
+    arguments = task_type.decode(task, results, with_defaults=True)
+    try:
+        value = task_type.cache_by(arguments)
+    except Exception as error:
+        raise PayloadError(
+            f"cache_by of {task.type!r} raised {type(error).__name__}, so the function was not called"
+        ) from error
+    if value is None:
+        return None
+    try:
+        text = json.dumps(comparable_json(task_type.codecs.converter, value), sort_keys=True)
+    except (ArithmeticError, PayloadError, RecursionError) as error:
+        raise PayloadError(
+            f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
+            "return something like a text, a number, or a tuple of these"
+        ) from error
+    return IdentifiedCall(task, entry_name(task.type, task_type.version, BY_VALUE, text), text)
 
 
 class CachedCall:
