@@ -81,6 +81,7 @@ class Transaction:
         open_requests: the unanswered requests of the mailbox, once a call has looked for them; None before.
         requests: the requests that the transaction answers or advances, by id.
         entries: what the cache is to remember, by the id of the task that completes with it.
+        emptied: the entries that `forget` stores. They belong to no task.
         forgotten: the ids of the tasks whose results of `context.step` are deleted with the write.
         spawners: the types of the tasks that it stores together with tasks which they have spawned.
         stopping: pairs of an `indexed_key` that a cancel has freed, and a task that still runs for it.
@@ -95,6 +96,7 @@ class Transaction:
         "_reads",
         "_sequences",
         "by_dependency",
+        "emptied",
         "entries",
         "forgotten",
         "journal",
@@ -125,6 +127,7 @@ class Transaction:
         self.open_requests: list[Request] | None = None
         self.requests: dict[str, Request] = {}
         self.entries: dict[str, list[CacheEntry]] = {}
+        self.emptied: tuple[CacheEntry, ...] = ()
         self.forgotten: tuple[str, ...] = ()
         self.spawners: tuple[str, ...] = ()
         self.stopping: list[tuple[str, str]] = []
@@ -222,6 +225,7 @@ class Transaction:
             kept = self.only(self.journal[:mark])
             kept.requests, kept.forgotten, kept.stopping = self.requests, self.forgotten, self.stopping
             kept.spawners = self.spawners
+            kept.emptied = self.emptied
             kept._reads = self._reads  # noqa: SLF001 - the same class
             for name in self.__slots__:
                 setattr(self, name, getattr(kept, name))
@@ -243,15 +247,25 @@ class Transaction:
         changes += deletes
         if changes and self._reads and (needed := self.preconditions()):
             changes[0] = attrs.evolve(changes[0], preconditions=needed)
-        if self.requests or self.forgotten or self.entries:
+        if self.requests or self.forgotten or self.entries or self.emptied:
             return [
                 *changes,
                 *map(Answer, self.requests.values()),
                 *map(ForgetSteps, self.forgotten),
-                # Equal calls may both have an entry, and one write must not name an entry twice.
-                *{one.name: SaveEntry(one) for saved in self.entries.values() for one in saved}.values(),
+                *map(SaveEntry, self.unwritten_entries().values()),
             ]
         return changes
+
+    def unwritten_entries(self) -> dict[str, CacheEntry]:
+        """Return the entries of the write by name. Equal calls may both have one, and the last one counts."""
+        return {one.name: one for saved in (self.emptied, *self.entries.values()) for one in saved}
+
+    def empty_entries(self, emptied: Sequence[CacheEntry]) -> None:
+        """Store these entries in place of any with their names, also of those that this transaction has so far."""
+        names = {one.name for one in emptied}
+        for saved in self.entries.values():
+            saved[:] = [one for one in saved if one.name not in names]
+        self.emptied += tuple(emptied)
 
     def preconditions(self) -> Preconditions | None:
         """Return what the write relies on, or None."""

@@ -158,14 +158,12 @@ class CachedFunctions:
             self._states[key] = State(
                 codes, task_type.version, left_out, does_code_decide=task_type.cache is True
             )
-        # Without this, each `version` would keep an entry of its own.
-        older_version = None if task.payload_version == task_type.version else task.payload_version
         return CachedCall(
             task,
             task_type,
             arguments=arguments,
-            identity=(task.type, older_version, _payload_of(task, task_type, results)),
-            folder=None if all(map(os.path.isabs, paths)) else working_directory(),
+            identity=_identity_of(task, task_type, results),
+            folder=_folder_for(paths, working_directory),
             state=self._states[key],
             paths=paths,
         )
@@ -180,6 +178,31 @@ class CachedFunctions:
             else:
                 self._codes[source] = Code(source, {}, self._blanks)
         return self._codes[source]
+
+
+def entry_names(task: StoredTask, task_type: TaskType, results: Results | None = None) -> list[str]:
+    """Return the names of all entries from which a task of a cached function could take its result.
+
+    Raises:
+        PayloadError: see `identify`.
+    """
+    values = (_defaults_of(task_type) | vars(task_type.decode(task, results))).values()
+    folder = _folder_for(paths_among(parts_of(list(values))), os.getcwd)
+    by_arguments = entry_name(*_identity_of(task, task_type, results), folder)
+    if task_type.cache_by is None:
+        return [by_arguments]
+    call = identify(task, task_type, results)
+    return [] if call is None else [call.name, *call.earlier_names(task_type), by_arguments]
+
+
+def _identity_of(task: StoredTask, task_type: TaskType, results: Results | None) -> tuple[object, ...]:
+    # Without this, each `version` would keep an entry of its own.
+    older_version = None if task.payload_version == task_type.version else task.payload_version
+    return task.type, older_version, _payload_of(task, task_type, results)
+
+
+def _folder_for(paths: Sequence[str], working_directory: Callable[[], str]) -> str | None:
+    return None if all(map(os.path.isabs, paths)) else working_directory()
 
 
 def _defaults_of(task_type: TaskType) -> dict[str, object]:

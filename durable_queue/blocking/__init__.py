@@ -531,6 +531,7 @@ class BlockingQueue:
     explain_group = _blocking_form(DurableQueue.explain_group)
     fail_hand_off = _blocking_form(DurableQueue.fail_hand_off)
     find_tasks = _blocking_form(DurableQueue.find_tasks)
+    forget = _blocking_form(DurableQueue.forget)
     get_task = _blocking_form(DurableQueue.get_task)
     get_tasks = _blocking_form(DurableQueue.get_tasks)
     hand_offs = _blocking_form(DurableQueue.hand_offs)

@@ -1,4 +1,4 @@
-"""Checks the arguments of `run`, `run_each` and `plan`."""
+"""Checks the arguments of `run`, `run_each`, `plan` and `forget`."""
 
 from __future__ import annotations
 
@@ -96,9 +96,14 @@ def _check_options(
         check_count(give_up_after, "give_up_after", at_least=1)
     if not (progress is None or isinstance(progress, bool) or callable(progress)):
         raise TypeError(f"progress must be a bool or a function of the counts, not {type(progress).__name__}")
+    check_queue_options(verb, {own_option, "give_up_after", "progress"}, options)
+
+
+def check_queue_options(verb: str, own_options: Iterable[str], options: Mapping[str, Any]) -> None:
+    """Raise for an option that the function `verb` cannot pass on to its queue."""
     for name, reason in _REFUSED_OPTIONS.items():
         if options.get(name) is not None and options[name] is not False:
             raise TypeError(f"{verb} takes no {name}, because {reason}")
     if given := options.keys() - _REFUSED_OPTIONS.keys():
         of_queue = inspect.signature(ScriptQueue).parameters.keys() - {"storage", *_REFUSED_OPTIONS}
-        check_keywords(given, {own_option, "give_up_after", "progress", *of_queue}, verb)
+        check_keywords(given, {*own_options, *of_queue}, verb)

@@ -69,6 +69,13 @@ def calls_are_repeated(tasks: Sequence[StoredTask], adjective: str) -> str:
     return f"{describe_count(len(tasks), f'{adjective} call')} of {functions} would be repeated"
 
 
+def keeps_forgotten(which_run: str, tasks: Sequence[StoredTask], advice: str) -> str:
+    """Return the line of `forget` about a run that goes on with the results of these tasks."""
+    functions = listed(list(dict.fromkeys(task.type for task in tasks)))
+    results = "results" if tasks[1:] else "result"
+    return visible(f"{which_run} go on with the forgotten {results} of {functions}. {advice}")
+
+
 def next_run_repeats(tasks: Sequence[StoredTask]) -> str:
     """Return the line of a run that returns with failures, about the calls that trying them again would repeat."""
     return visible(

@@ -63,7 +63,7 @@ class Resuming:
         if (stored := identity_in(self.root)) != identity:
             self._check_can_be_replaced(is_elsewhere=stored.folder != identity.folder)
             return None
-        harm = self._harm()
+        harm = self.harm()
         if not self.run.awaited_outputs <= self.run.tasks.keys():
             # Without a record, nothing says whether the deleted calls were cached.
             if harm or record_in(self.root) is None:
@@ -88,7 +88,7 @@ class Resuming:
 
     # What beginning anew would do
 
-    def _harm(self) -> str | None:
+    def harm(self) -> str | None:
         """Return a clause about what a new beginning would repeat or forget; None if all of that is safe."""
         run = self.run
         completed = [one for one in run.completed() if self._is_uncached(one)]

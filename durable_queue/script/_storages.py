@@ -19,7 +19,9 @@ from durable_queue.storage._boundary import StorageBoundary
 _NEEDED = Capability.ATOMIC | Capability.METADATA
 
 
-def storage_for(given: Any, items: Sequence[Call[Any] | Output]) -> tuple[QueueStorage, str]:
+def storage_for(
+    given: Any, items: Sequence[Call[Any] | Output], verb: str = "run"
+) -> tuple[QueueStorage, str]:
     """Return the storage for the calls of a run, and what stands for it in a command that a message suggests.
 
     Raises:
@@ -29,8 +31,9 @@ def storage_for(given: Any, items: Sequence[Call[Any] | Output]) -> tuple[QueueS
     if isinstance(given, QueueStorage):
         if (boundary := StorageBoundary(given)).missing(_NEEDED):
             names = [str(one.name) for one in boundary.missing(_NEEDED | capabilities_for(items))]
+            noun = "capabilities" if names[1:] else "capability"
             raise TypeError(
-                f"run needs a storage with the {'capabilities' if names[1:] else 'capability'} {' and '.join(names)}, "
+                f"{verb} needs a storage with the {noun} {' and '.join(names)}, "
                 f"which {type(given).__name__} does not declare; give a path, or use BlockingQueue"
             )
         path = getattr(given, "path", None)

@@ -36,7 +36,7 @@ DURABLE_QUEUE = {
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
     *("Consumer", "Preview", "TaskPostponed", "Task", "TaskEvent", "TaskFailedError"),
     *("Call", "TaskFunction", "TaskId", "task", "batched", "run"),
-    *("run_each", "RetryAfter", "plan", "RunPlan", "FunctionPlan"),
+    *("run_each", "RetryAfter", "plan", "forget", "RunPlan", "FunctionPlan"),
 }
 TESTING = {
     *("FAKE_START", "OPERATIONS", "WRITES", "CollectedEvents", "FakeQueueClock", "FlakyStorage", "Gate"),
@@ -135,6 +135,7 @@ SIGNATURES = {
     DurableQueue.dead_letters: "*, limit, after, reason",
     DurableQueue.replay: "task_id, *, reason, dependents",
     DurableQueue.delete: "task_id",
+    DurableQueue.forget: "calls",
     DurableQueue.purge: "*, statuses, older_than",
     DurableQueue.get_task: "task_id",
     DurableQueue.get_tasks: "*, status, type, group, tree, name, only_held, newest_first, limit, after",

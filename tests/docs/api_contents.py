@@ -61,7 +61,8 @@ PAGES = [
         "[Field types](../field-types.md) lists what an argument or a result may be.",
         {
             "durable_queue": """
-                task run run_each plan RunPlan FunctionPlan batched TaskContext TaskFunction Call TaskId Middleware Task
+                task run run_each plan forget RunPlan FunctionPlan batched
+                TaskContext TaskFunction Call TaskId Middleware Task
             """,
             "durable_queue.serialization": "make_converter task_type_name",
             "durable_queue.dask": "DaskRunner",

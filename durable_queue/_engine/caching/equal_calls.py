@@ -22,6 +22,7 @@ class Turns:
     def __init__(self) -> None:
         self._holders: dict[str, AnyCall] = {}
         self._waiting: dict[str, list[asyncio.Event]] = {}
+        self._forgotten: set[str] = set()
 
     def is_taken(self, call: AnyCall) -> bool:
         """Whether an equal call has the turn."""
@@ -30,6 +31,15 @@ class Turns:
     def take(self, call: AnyCall) -> None:
         """Give a call the turn, which must be free."""
         self._holders[call.name] = call
+
+    def note_forgotten(self, name: str) -> None:
+        """Note that `forget` has emptied an entry. The call that has its turn may have read it before."""
+        if name in self._holders:
+            self._forgotten.add(name)
+
+    def was_forgotten(self, call: AnyCall) -> bool:
+        """Whether that has happened during the turn of a call, which then must not write back what it has read."""
+        return call.name in self._forgotten
 
     def when_free(self, call: AnyCall) -> asyncio.Event:
         """Return an event that is set when the turn is given back, or when the queue begins to stop."""
@@ -40,6 +50,7 @@ class Turns:
         """End the turn of a call, if it has one."""
         if self._holders.get(call.name) is call:
             del self._holders[call.name]
+            self._forgotten.discard(call.name)
             self._wake([call.name])
 
     def wake_all(self) -> None:

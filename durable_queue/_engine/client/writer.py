@@ -341,7 +341,7 @@ class Writer:
             if not tx.records:
                 batch = self.batch = None
         decided = await self._decide_calls(tx, calls) if calls else []
-        if tx.records or tx.requests:
+        if tx.records or tx.requests or tx.emptied:
             try:
                 if self.before_write is not None:
                     await self.before_write(tx)

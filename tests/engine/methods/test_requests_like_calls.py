@@ -10,6 +10,7 @@ from durable_queue import (
     FakeQueueClock,
     MemoryQueueStorage,
     TaskStatus,
+    task,
 )
 from durable_queue.testing import FAKE_START
 from tests.engine.common import HOUR, run_all, tries
@@ -18,6 +19,12 @@ from tests.engine.two_programs import POLL
 from tests.helpers.support import Anything, Other, Work
 
 pytestmark = pytest.mark.slow
+
+
+@task(cache=True)
+async def double(number: int) -> int:
+    return 2 * number
+
 
 CALLS = {
     "cancel": lambda queue: queue.cancel("later"),
@@ -36,6 +43,7 @@ CALLS = {
     "delete": lambda queue: queue.delete("done"),
     "delete refused": lambda queue: queue.delete("later"),
     "purge": lambda queue: queue.purge(statuses={TaskStatus.COMPLETED, TaskStatus.FAILED}),
+    "forget": lambda queue: queue.forget([double.bind(1), double.bind(2)]),
     "schedule": lambda queue: queue.schedule("hourly", Work(7), every=2 * HOUR, priority=3, expires_in=HOUR),
     "unschedule": lambda queue: queue.unschedule("hourly"),
     "complete_hand_off": lambda queue: queue.complete_hand_off("away", reference="r1", result={"é": [1]}),
@@ -60,6 +68,8 @@ async def fill(queue):
     await queue.enqueue(Work(), depends_on=["failed"])
     await queue.enqueue_all([Work(), Work()], delay=HOUR, group="g")
     await queue.enqueue(Anything())
+    queue.register(double)
+    await queue.enqueue(double.bind(1))
     await queue.hold("held")
     await queue.schedule("hourly", Work(), every=HOUR)
     await run_all(queue)
@@ -80,6 +90,7 @@ async def test_a_request_does_what_a_local_call_does(programs, name):
     local = DurableQueue(MemoryQueueStorage(), clock=clock, id_generator=ids())
     consumer, other = await programs.open(id_generator=ids()), await programs.open()
     other.register(Work)
+    other.register(double)
     await fill(local)
     await fill(consumer)
     clock.advance(POLL)

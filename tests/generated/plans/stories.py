@@ -6,7 +6,16 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from durable_queue import MemoryQueueStorage, QueueStateError, TaskFailedError, batched, plan, run, task
+from durable_queue import (
+    MemoryQueueStorage,
+    QueueStateError,
+    TaskFailedError,
+    batched,
+    forget,
+    plan,
+    run,
+    task,
+)
 from tests.helpers.unseen import unseen
 
 CACHES = [{}, {"cache": True}, {"cache": "arguments"}]
@@ -74,6 +83,7 @@ class Story:
         self.items = [self.new_item() for _ in range(self.draw.randint(1, 6))]
         self.has_parent = self.draw.random() < 0.3
         self.seen = Counter()
+        self.has_run = self.has_returned = False
 
     def write(self, name):
         # A new size, because two writes may get the same time.
@@ -146,6 +156,7 @@ class Story:
         call, tasks = self.program()
         options = {"tasks": tasks, "fresh": self.draw.random() < 0.1, **self.options}
         self.world.calls.clear()
+        must_run = self.forget_some(tasks) if self.has_run else set()
         answer = outcome_of(plan, call, self.storage, options)
         assert self.world.calls == []
         ending = outcome_of(
@@ -159,6 +170,21 @@ class Story:
             self.seen["refused"] += 1
         else:
             self.judge(answer, has_exited=isinstance(ending, SystemExit))
+            assert isinstance(ending, SystemExit) or must_run <= set(self.world.calls)
+        self.has_run, self.has_returned = True, not isinstance(ending, BaseException)
+
+    def forget_some(self, tasks):
+        """Forget some cached calls of the list, and return those that the next run has to make."""
+        functions = {function.__name__: function for function in tasks}
+        plain = [
+            (name, given) for name, given, _ in self.items if isinstance(given, int) and self.is_cached(name)
+        ]
+        chosen = [one for one in plain if self.draw.random() < 0.3]
+        calls = [functions[name].bind(given, *([0] if name == "send" else [])) for name, given in chosen]
+        if calls:
+            self.seen["forgotten"] += forget(calls, self.storage, tasks=tasks, **self.options)
+        # An unfinished run may go on with the results that it has.
+        return set(chosen) if self.has_returned else set()
 
     def judge(self, answer, *, has_exited):
         made = Counter()

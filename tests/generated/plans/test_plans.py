@@ -21,7 +21,7 @@ STEPS = 6
     ],
 )
 def test_a_run_does_what_its_plan_has_said(tmp_path, seeds, is_encrypted):
-    """S30.24, S30.25: every other story is on SQLite."""
+    """S29.26, S30.24, S30.25: every other story is on SQLite."""
     seen, options = Counter(), {}
     if is_encrypted:
         from durable_queue.encryption import Keys, new_key  # noqa: PLC0415 - an extra
@@ -42,6 +42,7 @@ def test_a_run_does_what_its_plan_has_said(tmp_path, seeds, is_encrypted):
     assert seen.keys() >= {
         "cached",
         "done",
+        "forgotten",
         "unknown",
         "nothing to run",
         *(["refused"] if seeds[12:] else []),

@@ -135,6 +135,27 @@ def test_an_equal_call_waits_for_the_one_that_runs(place, program):
     assert program.count == 1
 
 
+@plain
+def test_a_call_that_is_forgotten_while_it_runs_stores_only_its_own_result(place, program):
+    """S29.25."""
+
+    def has_hit(version):
+        program.queue.register(cached.read_slowly, run_in=place.run_in, version=version, replace=True)
+        return program.read_again().skipped
+
+    program.go_on.touch()
+    assert not has_hit(version=1)
+    program.go_on.unlink()
+    program.queue.register(cached.read_slowly, run_in=place.run_in, version=2, replace=True)
+    running = program.begin_reading()
+
+    assert program.queue.forget(program.bind(cached.read_slowly, program.source, str(program.go_on))) == 1
+    program.go_on.touch()
+    place.wait(running)
+
+    assert [has_hit(version) for version in (2, 1, 2)] == [True, False, True]
+
+
 @only_in("dask")
 def test_a_stop_does_not_wait_for_the_cluster_because_of_an_equal_call(place, program):
     """S29.13."""
