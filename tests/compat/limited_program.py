@@ -13,7 +13,7 @@ from durable_queue import FakeQueueClock, task
 clock = FakeQueueClock()
 
 
-@task(type="notify", retries=math.inf, retry_delay=3600)
+@task(type="notify", retries=math.inf, retry_delay=lambda error: 3600)
 async def notify() -> None:
     raise ConnectionError("the line is down")
 
