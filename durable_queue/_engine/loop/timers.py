@@ -152,7 +152,7 @@ class Timers:
         """Move the bounds by a stored transaction."""
         for task_id, task in tx.records.items():
             if task_id in self._deadlines.by_id:
-                self._deadlines.set(task_id, task and deadline_of(task))
+                self._deadlines.set(task_id, None if task is None else deadline_of(task))
                 self.has_changed = True
             if task is None or task.status is TaskStatus.CANCELLED:
                 if self.next_due is not None:
