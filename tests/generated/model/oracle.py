@@ -698,7 +698,7 @@ class Oracle:
         if fresh:
             item.steps = {}
         if item.status == "retryScheduled":
-            item.due = min(item.due, self.now)
+            item.due = min(item.due or self.now, self.now)
             item.brought_forward += 1
             return
         if item.status not in REOPENABLE:
@@ -1137,7 +1137,9 @@ class Oracle:
         while left:
             item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
             verdict = self._verdict(item)
-            if verdict != "waits" and item in self._overdue():
+            # S2.4: a child that comes too late gets its verdict when it is stored, before it can expire.
+            is_new = ("TaskEnqueued", item.id) in self.events
+            if verdict != "waits" and not is_new and item in self._overdue():
                 # S8.2: a storage that is not prompt notices it now.
                 return self._expire([item])
             if verdict == "released":
