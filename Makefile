@@ -3,6 +3,8 @@
 PYTHON ?= python3
 VENV ?= .venv
 BENCH_VENV ?= .venv-bench
+# flexiq, one of the queues that `make bench` compares with, has no build for Python 3.15.
+FLEXIQ_PYTHON ?= python3.14
 AUDIT_VENV ?= .venv-audit
 DIST ?= dist
 SECONDS ?= 60
@@ -25,6 +27,7 @@ TEST_READY := $(VENV)/.ready-to-test-$(VERSION)
 DEV_READY := $(VENV)/.ready-to-develop-$(VERSION)
 DOCS_READY := $(VENV)/.ready-to-document-$(VERSION)
 BENCH_READY := $(BENCH_VENV)/.ready-to-bench-$(VERSION)
+FLEXIQ_READY := $(BENCH_VENV)/flexiq/.ready-to-bench
 AUDIT_READY := $(AUDIT_VENV)/.ready-to-audit-$(VERSION)
 
 # The tests start hundreds of processes, and each would compile the library again.
@@ -100,7 +103,7 @@ soak: $(TEST_READY) ## Run everything at once for a minute and look for growth
 
 # Some of it: `make bench ONLY="everyday latency"`. A trial of a few minutes: `make bench QUICK=1`.
 # On another disk: `make bench FOLDER=/mnt/disk`. All of it into the pages Speed and Benchmarks: `make bench WRITE=1`.
-bench: $(BENCH_READY) ## Measure speed and scale beside other queues
+bench: $(BENCH_READY) $(if $(filter flexiq short_commands,$(or $(ONLY),flexiq)),$(FLEXIQ_READY)) ## Measure speed and scale beside other queues
 	@$(BENCH_VENV)/bin/python -m tests.stress.benchmarks $(ONLY) $(if $(QUICK),--quick) $(if $(WRITE),--write) \
 		$(if $(FOLDER),--folder "$(FOLDER)")
 
@@ -137,6 +140,14 @@ $(DOCS_READY): pyproject.toml $(VENV)/.made-by-$(VERSION)
 
 $(BENCH_READY): pyproject.toml tests/stress/benchmarks/requirements.txt $(BENCH_VENV)/.made-by-$(VERSION)
 	$(BENCH_VENV)/bin/python $(INSTALL) $(EDITABLE) ".[dask,encryption,load,postgres,web]" --requirement tests/stress/benchmarks/requirements.txt
+	@touch $@
+
+$(FLEXIQ_READY): tests/stress/benchmarks/requirements-flexiq.txt $(BENCH_VENV)/.made-by-$(VERSION)
+	@test "$$($(FLEXIQ_PYTHON) $(TELL_VERSION) 2>&1)" = 3.14 || { \
+		echo "The benchmarks flexiq and short_commands need Python 3.14, and '$(FLEXIQ_PYTHON)' is not that."; \
+		echo "Name one with FLEXIQ_PYTHON=, or choose other benchmarks with ONLY=."; exit 1; }
+	$(FLEXIQ_PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/python $(INSTALL) --requirement $<
 	@touch $@
 
 $(AUDIT_READY): $(AUDIT_VENV)/.made-by-$(VERSION)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import multiprocessing
+import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing, contextmanager
@@ -12,9 +14,18 @@ from typing import Any, Final
 
 from durable_queue import BlockingQueue, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.stress.benchmarks import flexiq_peer
 from tests.stress.benchmarks.filling import Job, nothing
-from tests.stress.benchmarks.measuring import Row, Table, alternate, fresh_folder, rate_row, rounds, seconds
+from tests.stress.benchmarks.measuring import (
+    FLEXIQ_PYTHON,
+    ROOT,
+    Row,
+    Table,
+    alternate,
+    fresh_folder,
+    rate_row,
+    rounds,
+    seconds,
+)
 
 _Timed = Callable[[Path, int], float]
 """Does some work for so many tasks in a new file, and returns its seconds."""
@@ -27,15 +38,17 @@ def tables(quick: bool) -> Iterator[Table]:
     few, many = (50, 500) if quick else (1_000, 10_000)
     compare = partial(_compare, rounds(quick))
     rows = [
-        *compare("enqueue, 1 blocking caller", few, _enqueue, {"flexiq": flexiq_peer.enqueue}),
-        *compare(f"`enqueue_all` of {many:,}", many, _enqueue_all, {"flexiq": flexiq_peer.enqueue_many}),
+        *compare("enqueue, 1 blocking caller", few, _enqueue, {"flexiq": partial(_flexiq, "enqueue")}),
+        *compare(
+            f"`enqueue_all` of {many:,}", many, _enqueue_all, {"flexiq": partial(_flexiq, "enqueue_many")}
+        ),
     ]
     for measure, slots, is_async in (
         ("run plain functions, 1 slot", 1, False),
         ("run plain functions, 16 slots", 16, False),
         ("run coroutines, 64 slots", 64, True),
     ):
-        theirs = partial(flexiq_peer.run, slots=slots, is_async=is_async)
+        theirs = partial(_flexiq, "run", slots=slots, is_async=is_async)
         rows += compare(
             measure,
             few,
@@ -45,12 +58,13 @@ def tables(quick: bool) -> Iterator[Table]:
     yield Table(
         title="Enqueue and run beside flexiq, NORMAL",
         rows=rows,
-        notes=(f"{few:,} tasks unless noted. Medians of {rounds(quick)}.",),
+        notes=(f"{few:,} tasks unless noted. Medians of {rounds(quick)}. flexiq runs on Python 3.14.",),
     )
 
 
 def _compare(times: int, measure: str, count: int, ours: _Timed, others: dict[str, _Timed]) -> list[Row]:
-    runs = {name: partial(_rate, timed, count) for name, timed in {"ours": ours, **others}.items()}
+    contenders = {"ours": partial(_in_new_process, ours), **others}
+    runs = {name: partial(_rate, timed, count) for name, timed in contenders.items()}
     rates = alternate(times, **runs)
     return [
         rate_row(f"{measure}, `NORMAL`", rates["ours"], name, rates[name], section="flexiq")
@@ -59,10 +73,20 @@ def _compare(times: int, measure: str, count: int, ours: _Timed, others: dict[st
 
 
 def _rate(timed: _Timed, count: int) -> float:
-    """Measure in a new process."""
-    context = multiprocessing.get_context("spawn")
-    with fresh_folder() as folder, ProcessPoolExecutor(1, context) as process:
-        return count / process.submit(timed, folder / "queue.db", count).result()
+    with fresh_folder() as folder:
+        return count / timed(folder.resolve() / "queue.db", count)
+
+
+def _in_new_process(timed: _Timed, file: Path, count: int) -> float:
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as process:
+        return process.submit(timed, file, count).result()
+
+
+def _flexiq(function: str, file: Path, count: int, **options: object) -> float:
+    """Call a function of `flexiq_peer` in a new process of flexiq's Python."""
+    arguments = [function, file, str(count), json.dumps(options)]
+    command = [FLEXIQ_PYTHON, "-m", "tests.stress.benchmarks.flexiq_peer", *arguments]
+    return float(subprocess.check_output(command, cwd=ROOT, text=True))
 
 
 @contextmanager
@@ -86,6 +110,9 @@ def _enqueue_all(file: Path, count: int) -> float:
 
 
 def _run(file: Path, count: int, *, slots: int, is_async: bool) -> float:
+    # The first start in a process imports the code that runs tasks. flexiq's imports are not timed either.
+    with _opened(file.with_name("first.db"), nothing) as queue:
+        queue.start()
     with _opened(file, nothing if is_async else _plain_nothing, slots) as queue:
         queue.enqueue_all([_JOB] * count)
         took = seconds(queue.start) + seconds(queue.drain)

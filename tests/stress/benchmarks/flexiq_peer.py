@@ -1,12 +1,16 @@
 """flexiq on SQLite. Its core in Rust owns the connections, and sets them to ``synchronous=NORMAL``.
 
-Each function returns seconds, and needs a process of its own: flexiq configures logging and keeps threads.
+``python -m tests.stress.benchmarks.flexiq_peer FUNCTION FILE COUNT OPTIONS`` calls one function, with keyword
+arguments in JSON, and prints the seconds that it returns. Each call needs a process of its own, because flexiq
+configures logging and keeps threads. Python 3.14 runs this file, without durable_queue.
 """
 
 from __future__ import annotations
 
 import itertools
+import json
 import os
+import sys
 import threading
 import time
 from contextlib import redirect_stderr, redirect_stdout
@@ -80,3 +84,9 @@ def run(file: Path, count: int, *, slots: int, is_async: bool, is_tuned: bool) -
 
 def _nothing(text: str) -> None:
     pass
+
+
+if __name__ == "__main__":
+    name, file, count, options = sys.argv[1:]
+    timed = {"enqueue": enqueue, "enqueue_many": enqueue_many, "run": run}[name]
+    print(timed(Path(file), int(count), **json.loads(options)))

@@ -9,6 +9,7 @@ import platform
 import shutil
 import sqlite3
 import statistics
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +22,9 @@ import attrs
 T = TypeVar("T")
 
 ROOT: Final = Path(__file__).parents[3]
+FLEXIQ_PYTHON: Final = Path(sys.prefix, "flexiq", "bin", "python")
+"""The Python 3.14 for which `make bench` installs flexiq, which has no build for 3.15."""
+
 ROUNDS: Final = 3
 """How often a thing is measured, so that a median of it means something."""
 

@@ -111,7 +111,8 @@ class Litequeue:
 
     def take(self) -> None:
         """Pop a task and mark it done."""
-        self._queue.done(self._queue.pop().message_id)
+        message = self._queue.pop()
+        self._queue.done(message.message_id, claim_id=message.claim_id)
 
     def close(self) -> None:
         self._queue.close()

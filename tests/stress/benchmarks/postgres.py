@@ -47,7 +47,7 @@ def tables(quick: bool) -> Iterator[Table]:
         yield Table(
             title=title,
             rows=list(_peer_rows(server, quick)),
-            notes=("pgqueuer runs on uvloop and asyncpg, and has two slots where the others have one.",),
+            notes=("pgqueuer runs on uvloop and asyncpg.",),
         )
         yield Table(
             title=f"A claim and the dashboard, {title}",

@@ -68,7 +68,7 @@ async def with_procrastinate(dsn: str, slots: int, on_call: Callable[[], None]) 
 
 @asynccontextmanager
 async def with_pgqueuer(dsn: str, slots: int, on_call: Callable[[], None]) -> AsyncIterator[Contender]:
-    """Over asyncpg. It cannot have fewer than two slots, and fetches at most half as many tasks at once."""
+    """Over asyncpg. It is fastest if it may fetch a task for every slot at once."""
     connection = await asyncpg.connect(dsn)
     try:
         queries = Queries(AsyncpgDriver(connection))
@@ -80,8 +80,7 @@ async def with_pgqueuer(dsn: str, slots: int, on_call: Callable[[], None]) -> As
             on_call()
 
         async def work(stop: asyncio.Event) -> None:
-            most = max(2, slots)
-            worker = asyncio.create_task(manager.run(batch_size=most // 2, max_concurrent_tasks=most))
+            worker = asyncio.create_task(manager.run(batch_size=slots, max_concurrent_tasks=slots))
             await stop.wait()
             manager.shutdown.set()
             await worker

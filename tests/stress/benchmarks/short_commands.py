@@ -9,10 +9,19 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from uuid import uuid4
 
-from tests.stress.benchmarks.measuring import ROOT, Row, Table, alternate, duration, fresh_folder, median
+from tests.stress.benchmarks.measuring import (
+    FLEXIQ_PYTHON,
+    ROOT,
+    Row,
+    Table,
+    alternate,
+    duration,
+    fresh_folder,
+    median,
+)
 from tests.stress.benchmarks.whole_process import (
     TELL_MEMORY,
     WITHOUT_OPTIONAL_PACKAGES,
@@ -97,13 +106,18 @@ else:
 """
 
 
+class _Tool(NamedTuple):
+    python: str | Path
+    script: Path
+
+
 def tables(quick: bool) -> Iterator[Table]:
     """Measure."""
     times = 1 if quick else _ROUNDS
     sources = {
-        "ours": (_EXAMPLE.read_text("utf-8"), ["-c", _OUR_WORKER]),
-        "huey": (WITHOUT_OPTIONAL_PACKAGES + _HUEY + _PEER_TOOL, ["compress.py", "work"]),
-        "flexiq": (_FLEXIQ + _PEER_TOOL, ["compress.py", "work"]),
+        "ours": (sys.executable, _EXAMPLE.read_text("utf-8"), ["-c", _OUR_WORKER]),
+        "huey": (sys.executable, WITHOUT_OPTIONAL_PACKAGES + _HUEY + _PEER_TOOL, ["compress.py", "work"]),
+        "flexiq": (FLEXIQ_PYTHON, _FLEXIQ + _PEER_TOOL, ["compress.py", "work"]),
     }
     rows: list[Row] = []
     with ExitStack() as stack:
@@ -113,17 +127,21 @@ def tables(quick: bool) -> Iterator[Table]:
             # The first use compiles modules.
             alternate(1, **runs)
             rows += _rows(measure, alternate(times, **runs))
-    yield Table(title="A short command beside a live worker", rows=rows, notes=(f"Medians of {times}.",))
+    yield Table(
+        title="A short command beside a live worker",
+        rows=rows,
+        notes=(f"Medians of {times}. flexiq runs on Python 3.14.",),
+    )
 
 
 @contextmanager
-def _with_worker(source: str, worker_arguments: list[str]) -> Iterator[Path]:
-    """Write a tool into a new folder, start its worker, and give the path of the tool."""
+def _with_worker(python: str | Path, source: str, worker_arguments: list[str]) -> Iterator[_Tool]:
+    """Write a tool into a new folder, start its worker, and give the tool."""
     with fresh_folder() as made:
         folder = made.resolve()
         tool, log = folder / "compress.py", folder / "worker.log"
         tool.write_text(source + TELL_MEMORY, "utf-8")
-        command = [sys.executable, *worker_arguments]
+        command = [python, *worker_arguments]
         with (
             log.open("w", encoding="utf-8") as output,
             subprocess.Popen(
@@ -132,7 +150,7 @@ def _with_worker(source: str, worker_arguments: list[str]) -> Iterator[Path]:
         ):
             try:
                 _wait(lambda: "started" in log.read_text("utf-8"), folder)
-                yield tool
+                yield _Tool(python, tool)
                 if worker.poll() is not None:
                     raise RuntimeError(f"a worker ended during the measurement:\n{log.read_text('utf-8')}")
             finally:
@@ -147,16 +165,16 @@ def _wait(is_done: Callable[[], bool], folder: Path) -> None:
         time.sleep(0.01)
 
 
-def _add(tool: Path) -> Cost:
-    file = tool.with_name(f"{uuid4().hex}.txt")
+def _add(tool: _Tool) -> Cost:
+    file = tool.script.with_name(f"{uuid4().hex}.txt")
     file.write_text("word " * 100, "utf-8")
-    cost, _ = run_script(tool, "add", file.name)
-    _wait(Path(f"{file}.gz").exists, tool.parent)
+    cost, _ = run_script(tool.script, "add", file.name, python=tool.python)
+    _wait(Path(f"{file}.gz").exists, file.parent)
     return cost
 
 
-def _status(tool: Path) -> Cost:
-    cost, _ = run_script(tool, "status")
+def _status(tool: _Tool) -> Cost:
+    cost, _ = run_script(tool.script, "status", python=tool.python)
     return cost
 
 

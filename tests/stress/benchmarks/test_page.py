@@ -98,7 +98,8 @@ def test_no_section_keeps_the_figures_of_an_earlier_run(before):
 
 
 def test_the_page_names_the_versions_of_the_other_queues():
-    pins = re.findall(r"(\S+)==(\S+)", (ROOT / "tests/stress/benchmarks/requirements.txt").read_text("utf-8"))
+    files = (ROOT / "tests/stress/benchmarks").glob("requirements*.txt")
+    pins = [pin for file in files for pin in re.findall(r"(\S+)==(\S+)", file.read_text("utf-8"))]
 
     assert pins
     assert [pin for pin in pins if " ".join(pin) not in text().lower()] == []

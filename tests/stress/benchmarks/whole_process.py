@@ -49,18 +49,24 @@ def environment(home: Path) -> dict[str, str]:
     return variables
 
 
-def run_script(script: Path, *arguments: str, variables: Mapping[str, str] | None = None) -> tuple[Cost, str]:
+def run_script(
+    script: Path,
+    *arguments: str,
+    variables: Mapping[str, str] | None = None,
+    python: str | Path = sys.executable,
+) -> tuple[Cost, str]:
     """Run a script that ends with `TELL_MEMORY` in its folder, and return its cost and what it has printed.
 
     Args:
         script: its file.
         arguments: those of its command line.
         variables: further ones for its environment.
+        python: the interpreter that runs it.
 
     Raises:
         RuntimeError: it has failed.
     """
-    command = [sys.executable, script.name, *arguments]
+    command = [python, script.name, *arguments]
     variables = {**environment(script.parent.resolve()), **(variables or {})}
     # Otherwise the first commit would wait for the files that were written before the script began.
     os.sync()
