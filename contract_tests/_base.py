@@ -269,6 +269,7 @@ _WITHOUT = {
     Capability.ENCRYPTION: "a wrong key is noticed only for each task, and reencrypt rewrites only tasks",
     Capability.CACHE: "a function with cache=True is refused",
     Capability.IN_ORDER: "a task with in_order is refused",
+    Capability.STRICT_ORDER: 'a task with in_order="strict" is refused',
 }
 
 

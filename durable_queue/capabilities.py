@@ -61,6 +61,8 @@ class Capability(Flag):
     """It keeps `in_order`, `reached_front`, `has_ordered_owner`, `behind` and `outlasts`, and
     `find_active_by_deduplication_key` finds a record by its `indexed_key`. Without it, a task with `in_order` is
     refused. Needs `CHILDREN`."""
+    STRICT_ORDER = auto()
+    """It keeps `is_strict`. Without it, a task with ``in_order="strict"`` is refused. Needs `IN_ORDER`."""
 
 
 class Request(NamedTuple):

@@ -61,7 +61,8 @@ class ExplanationReason:
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
             `DEPENDENCY`, why a ready task waits: ``"same_key"``, ``"failed_work"`` or ``"retried_dependency"``,
             ``"earlier_run"``, or ``"last_run"``. It is ``"in_order"`` if `task_ids` begins with the first task in the
-            order of the group. For `EXPIRED` it is ``"try_until"`` if the task had started.
+            order of the group, or with the failed task that stops it. For `EXPIRED` it is ``"try_until"`` if the task
+            had started.
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
@@ -147,6 +148,7 @@ class Explanation:
             outdated by that call; otherwise None. No retry is advised then.
         is_passed: whether `outdated_by` is a later task with `in_order`, so that even a retry by id is refused.
         would_pass: the id of the first failed task with `in_order` that a retry of this task alone would outdate.
+        stops_group: whether it has ``in_order="strict"`` and has failed, so that the later such tasks wait for it.
         short: a text of at most 40 characters for a label, without ids, such as "Failed" or "Retrying in 8 s". Behind
             an older task of its key or its order, it says what that task waits for. Empty in a pickle of an earlier
             release. Not compared.
@@ -184,6 +186,7 @@ class Explanation:
     short: str = attrs.field(default="", eq=False, repr=False)
     is_passed: bool = False
     would_pass: str | None = None
+    stops_group: bool = False
 
     __getstate__ = state_of
     __setstate__ = unpickle

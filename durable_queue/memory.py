@@ -118,6 +118,7 @@ class MemoryQueueStorage(QueueStorage):
         | Capability.ENCRYPTION
         | Capability.CACHE
         | Capability.IN_ORDER
+        | Capability.STRICT_ORDER
     )
 
     def __init__(self) -> None:

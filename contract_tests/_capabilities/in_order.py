@@ -40,6 +40,22 @@ class InOrderArea(ContractBase):
                 assert_same_list(await storage.get_by_group("g"), [ending])
 
     @pytest.mark.asyncio
+    async def test_a_strict_task_comes_back_strict(self, open_storage: OpenStorage) -> None:
+        """C21.4: with STRICT_ORDER, `is_strict` comes back, also after an update."""
+        strict = attrs.evolve(_IN_LINE, is_strict=True)
+        failed = attrs.evolve(strict, status=TaskStatus.FAILED)
+        async with open_storage() as storage:
+            _needs_order(storage)
+            needs(storage, Capability.STRICT_ORDER)
+            await fill(storage, strict)
+            assert_same_list(await storage.get_by_group("g"), [strict])
+            await storage.apply([Update(failed)])
+            assert_same_list(await storage.get_by_group("g"), [failed])
+        if self.durable:
+            async with open_storage() as storage:
+                assert_same_list(await storage.get_by_group("g"), [failed])
+
+    @pytest.mark.asyncio
     async def test_the_front_holds_its_indexed_key(self, open_storage: OpenStorage) -> None:
         """C21.2: searches and preconditions find a task by its `indexed_key` while it is active at the front."""
         key = str(indexed_key(_FRONT))

@@ -36,6 +36,8 @@ _MEMORY, _FLAKY = "MemoryQueueStorage", "FlakyStorage"
 _RELEASED = frozenset({"QueueStorage", _FLAKY, _MEMORY, "ReadOnlySqliteStorage", "SqliteQueueStorage"})
 """Our classes that had subclasses before they declared anything."""
 
+_ORDER = Capability.IN_ORDER | Capability.STRICT_ORDER
+
 _INFERRED_FROM = {
     "changes_elsewhere": Capability.SHARED,
     "has_markers": Capability.MARKERS,
@@ -157,7 +159,7 @@ def _infer_capabilities(storage: Any, base: type) -> Capability:
             found |= capability
     if base.__name__ == _MEMORY and _overrides(storage, base, "apply", "save", "update"):
         # It may keep the records in a form of its own, which has no place for a newer field.
-        found &= ~(Capability.METADATA | Capability.IN_ORDER)
+        found &= ~(Capability.METADATA | _ORDER)
     is_atomic = storage.atomic if _overrides(storage, base, "atomic") else Capability.ATOMIC in found
     reads = storage.reads_ahead if _overrides(storage, base, "reads_ahead") else _reads_ahead(storage, base)
     for capability, has_it in (
@@ -171,7 +173,7 @@ def _infer_capabilities(storage: Any, base: type) -> Capability:
         found &= ~Capability.CACHE
     if not is_atomic or _overrides(storage, base, "find_active_by_deduplication_key"):
         # Its own search knows nothing of `indexed_key`.
-        found &= ~Capability.IN_ORDER
+        found &= ~_ORDER
     return found
 
 
@@ -201,9 +203,9 @@ def capabilities_of(storage: Any) -> Capability:
     if isinstance(found, Capability):
         # Tests set `atomic` on an object to take the other path.
         if Capability.ATOMIC in found and vars(storage).get("atomic", True):
-            return found if Capability.CHILDREN in found else found & ~Capability.IN_ORDER
+            return found if Capability.CHILDREN in found else found & ~_ORDER
         # A class that hides a capability may be older than others that need it.
-        return found & ~(Capability.ATOMIC | Capability.CACHE | Capability.IN_ORDER)
+        return found & ~(Capability.ATOMIC | Capability.CACHE | _ORDER)
     is_misspelt = isinstance(found, Collection) and any(isinstance(one, Capability) for one in found)
     if is_misspelt or (base := _earlier_base(storage)) is None:
         raise TypeError(

@@ -5,10 +5,11 @@ The cascade that follows a cancellation is in `dependencies`.
 
 from __future__ import annotations
 
-from durable_queue._core.dependencies import cancel_trees
+from durable_queue._core.dependencies import cancel_trees, settle
 from durable_queue._core.failures import confirmed_failure
+from durable_queue._core.in_order import stops_group
 from durable_queue._core.transaction import Transaction
-from durable_queue._core.transitions import changed
+from durable_queue._core.transitions import changed, dismiss
 from durable_queue.tasks import StoredTask, TaskStatus, kind_of
 
 
@@ -16,12 +17,17 @@ async def cancel(tx: Transaction, task_id: str) -> tuple[bool, list[str]]:
     """Cancel a task and its tree, or ask them to stop.
 
     Returns:
-        False if the task itself has completed or failed, and the ids of them all.
+        False if the task itself stays completed or failed, and the ids of them all.
 
     Raises:
         TaskNotFoundError: the id is not stored.
     """
     task = await tx.require(task_id)
+    if stops_group(task):
+        # The tree comes first, so that the next task waits for a handler that is still stopping.
+        reached = await cancel_trees(tx, [task])
+        await _dismiss(tx, [task_id])
+        return True, reached
     if task.last_failure is not None and await is_cancelled_by_failure(tx, task):
         # Otherwise a retry of the failed task with its dependents would run this one after all (S6.11).
         failure = confirmed_failure(task.last_failure)
@@ -43,7 +49,17 @@ async def is_cancelled_by_failure(tx: Transaction, task: StoredTask) -> bool:
 
 
 async def cancel_group(tx: Transaction, group: str) -> int:
-    """Cancel the members of a group and their trees, and return how many active members that has reached."""
+    """Cancel the members of a group and their trees, and return how many active members that has reached.
+
+    The failed members that stop the group are cancelled and counted too. They come last, so that no other starts.
+    """
     members = await tx.group(group)
     reached = set(await cancel_trees(tx, members, is_group=True))
-    return sum(task.id in reached and not task.status.is_terminal for task in members)
+    failed = [task.id for task in members if stops_group(task)]
+    await _dismiss(tx, failed)
+    return len(failed) + sum(task.id in reached and not task.status.is_terminal for task in members)
+
+
+async def _dismiss(tx: Transaction, ids: list[str]) -> None:
+    """Cancel some failed tasks, and let the tasks behind them go on."""
+    await settle(tx, [tx.finish(dismiss(task, tx.now)) for task in (await tx.get_many(ids)).values()])

@@ -13,6 +13,9 @@ this key too, so the next task also waits for the children of the front.
 
 A retry by hand gives a task its old place. That is refused once a later task has *passed* it, by completing or by
 being at the front.
+
+A *strict* task that has failed *stops* the later strict tasks. Advancing puts the first of them behind the failed task,
+so it is looked at again when that task ends anew, by a retry or a cancel, or is deleted.
 """
 
 from __future__ import annotations
@@ -32,6 +35,9 @@ NO_ORDER = (
     "this storage does not declare {}, which in_order needs; "
     "use a built-in storage, or order the tasks with depends_on"
 )
+NO_STRICT_ORDER = 'this storage does not declare {}, which in_order="strict" needs; use a built-in storage'
+
+_FAILURES_AT_ONCE = 20
 
 
 async def last_member(tx: Transaction, group: str) -> StoredTask | None:
@@ -59,10 +65,15 @@ def is_in_line(task: StoredTask) -> bool:
     return task.in_order and task.status is WAITING and not task.reached_front
 
 
+def stops_group(task: StoredTask) -> bool:
+    """Whether a task is strict and has failed, so that no later strict task of its group may start."""
+    return task.is_strict and task.status is FAILED
+
+
 async def advance(tx: Transaction, task: StoredTask) -> None:
     """Bring a task whose dependencies have ended to the front, or put it behind a task that has to go first."""
     task = unlinked(task)
-    if ahead := await ahead_of(tx, task):
+    if ahead := await ahead_of(tx, task) or await stopped_by(tx, task):
         tx.put(transitions.defer(task, [ahead.id], tx.now))
     else:
         tx.reads.note_new_holder(task.id)
@@ -80,11 +91,52 @@ async def ahead_of(tx: Transaction, task: StoredTask) -> StoredTask | None:
     return await _nearest(tx, task, {WAITING}, backwards=True) or await _other_front(tx, task)
 
 
+async def stopped_by(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Return the nearest earlier task that stops a strict one, or None."""
+    if not task.is_strict:
+        return None
+    unwritten = [task]
+    while unwritten := _unwritten(tx, [tx.places.nearest(unwritten[0], FAILED, backwards=True)]):
+        if unwritten[0].is_strict:
+            break
+    return max(filter(None, [*unwritten, await _stored_stop(tx, task)]), key=order_key, default=None)
+
+
+async def _stored_stop(tx: Transaction, task: StoredTask) -> StoredTask | None:
+    """Search the stored failures before a task, which may be many members that are not strict.
+
+    The search ends at a completed strict task, because nothing had stopped that one. It still reads the first page
+    whole, because an enqueue that was committed late can have put a task before the completed one.
+    """
+    wanted, after = TaskFilter(frozenset({FAILED}), group=task.group), task
+    completed = None
+    while page := await tx.storage.get_matching(
+        wanted, newest_first=True, limit=_FAILURES_AT_ONCE, after=after
+    ):
+        for stored in page:
+            if (failed := tx.records.get(stored.id, stored)) and stops_group(failed):
+                return failed
+        if after is task:
+            completed = await _find_stored(
+                tx, task.group, {COMPLETED}, after=task, backwards=True, only_strict=True
+            )
+        after = page[-1]
+        if completed and order_key(after) < order_key(completed):
+            break
+        await checkpoint()
+    return None
+
+
 async def first_in_line(tx: Transaction, task: StoredTask) -> StoredTask | None:
-    """Return the front that holds up a task, or else the first task in line. None if the order is not in its way."""
+    """Return the front that holds up a task, or else the first task in line, or the failed task that stops that one.
+
+    The answer is None if the order is not in the task's way.
+    """
     if not is_in_line(task):
         return None
     first = await _other_front(tx, task) or await _find_stored(tx, task.group, {WAITING}, after=None)
+    if first is not None and is_in_line(first):
+        first = await stopped_by(tx, first) or first
     return None if first is None or first.id == task.id else first
 
 
@@ -109,7 +161,7 @@ async def failed_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
     first = await _find_stored(tx, task.group, {FAILED}, after=after)
     if first is None or order_key(first) >= order_key(task) or await passed_among(tx, [first]):
         return None
-    return first
+    return None if _would_wait_for(task, first) else first
 
 
 async def failure_left_before(tx: Transaction, task: StoredTask) -> StoredTask | None:
@@ -119,7 +171,12 @@ async def failure_left_before(tx: Transaction, task: StoredTask) -> StoredTask |
     earlier = await _nearest(stored, task, {FAILED}, backwards=True)
     if earlier is None or (tx.records.get(earlier.id) or earlier).status is not FAILED:
         return None
-    return None if await passed_among(stored, [earlier]) else earlier
+    return None if _would_wait_for(task, earlier) or await passed_among(stored, [earlier]) else earlier
+
+
+def _would_wait_for(task: StoredTask, failed: StoredTask) -> bool:
+    """Whether the retry of a task puts it behind an earlier failure. A parent cannot wait, because it has children."""
+    return task.is_strict and failed.is_strict and task.children is None
 
 
 async def kept_for_order(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, str]:
@@ -134,6 +191,17 @@ async def kept_for_order(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[s
             if (first := await _nearest(tx, letter, {COMPLETED})) and first.id in ids:
                 kept[first.id] = letter.id
             del members[bisect_left(members, order_key(letter), key=order_key) :]
+    return kept
+
+
+async def kept_for_stopped(tx: Transaction, tasks: Iterable[StoredTask]) -> set[str]:
+    """Return the ids of those of these tasks that stop a waiting task, which need not have them as dependencies yet."""
+    kept: set[str] = set()
+    for members in _by_group(filter(stops_group, tasks)):
+        last = await _find_stored(
+            tx, members[0].group, {WAITING}, after=None, backwards=True, only_strict=True
+        )
+        kept.update(task.id for task in members if last and order_key(task) < order_key(last))
     return kept
 
 
@@ -167,13 +235,15 @@ async def _find_stored(
     *,
     after: StoredTask | None,
     backwards: bool = False,
+    only_strict: bool = False,
 ) -> StoredTask | None:
     """Return the first stored member with `in_order` that has one of some statuses, also in the transaction."""
     # The first record is nearly always the answer. The pages grow in case the group has many other members.
     wanted, limit = TaskFilter(frozenset(statuses), group=group), 1
     while page := await tx.storage.get_matching(wanted, newest_first=backwards, limit=limit, after=after):
         for stored in page:
-            if (task := tx.records.get(stored.id, stored)) and task.in_order and task.status in statuses:
+            task = tx.records.get(stored.id, stored)
+            if task and task.status in statuses and (task.is_strict if only_strict else task.in_order):
                 return task
         after, limit = page[-1], min(limit * 4, READ_BATCH)
         await checkpoint()

@@ -77,6 +77,8 @@ def _main_reason(reasons: list[ExplanationReason]) -> ExplanationReason:
 
 def _dependency_label(task: Explanation, reason: ExplanationReason, *, has_consumer: bool) -> str:
     cause = task.cause
+    if cause and cause.stops_group:
+        return "Stopped: an earlier task failed"
     if reason.is_for_turn and cause:
         is_waiting = cause.can_run and cause.status is not TaskStatus.RUNNING
         return cause.short if is_waiting else "Waiting for an earlier task"

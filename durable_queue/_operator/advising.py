@@ -58,7 +58,7 @@ class Advice:
             check could read any number of records. If a retry would outdate earlier failures, this is for the first.
         release: lifts the holds in the task's way. If the task has ended, make the retry first.
         others: further changes for a task that has ended, such as cancelling its unfinished children. They do not
-            make the whole tree complete.
+            make the whole tree complete. For a stopped task, this is the cancel of the failed task that stops it.
         obstacles: a sentence of advice for each problem that no change to a task can solve, such as a closed gate.
         needs_damaged_record: whether the task waits for a record that cannot be read.
         is_outdated: whether a newer call has replaced or passed the work, so that no retry is offered.
@@ -89,6 +89,10 @@ async def advise(queue: DurableQueue, task: StoredTask, explanation: Explanation
         others = tuple(_others_for(task, explanation, retry))
         return Advice(retry=retry, release=release, others=others, is_outdated=is_outdated)
     root = explanation.cause or explanation
+    if root.stops_group and (failed := await queue.get_task(root.task_id)):
+        again = Remedy(Change("retry", causes=root.cause is not None and failed.children is None), (failed,))
+        cancel = Remedy(Change("cancel"), (failed,))
+        return Advice(retry=None if root.is_passed else again, release=release, others=(cancel,))
     obstacles = tuple(dict.fromkeys(filter(None, map(_advice_on, (*explanation.reasons, *root.reasons)))))
     is_damaged = explanation.cause is None and any(reason.task_ids for reason in explanation.reasons)
     is_delayed = any(reason.kind in (ReasonKind.RETRY, ReasonKind.POSTPONED) for reason in root.reasons)
@@ -155,7 +159,8 @@ def _others_for(task: StoredTask, explanation: Explanation, retry: Remedy | None
         # A leaf can also be retried without its siblings.
         yield Remedy(Change("retry"), (task,))
     statuses = explanation.child_statuses
-    if explanation.child_count and not (statuses and all(status.is_terminal for status in statuses)):
+    has_work_below = explanation.child_count and not (statuses and all(one.is_terminal for one in statuses))
+    if has_work_below or explanation.stops_group:
         yield Remedy(Change("cancel"), (task,))
     if task.held_spawns:
         yield Remedy(Change("release"), (task,))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
-from typing import Any, TypedDict
+from typing import Any, Literal, TypedDict
 
 import durable_queue
 from durable_queue._util import json_text
@@ -49,7 +49,7 @@ class _CommonOptions(TypedDict, total=False):
     depends_on: Iterable[str]
     on_dependency_failure: durable_queue.DependencyFailurePolicy
     group: str | None
-    in_order: bool | None
+    in_order: bool | Literal["strict"] | None
     run_at: datetime | None
     delay: Duration | None
     expires_at: datetime | None
@@ -114,6 +114,7 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         "on_dependency_failure": on_failure,
         "group": _optional_name(options, "group"),
         "in_order": _is_in_order(options),
+        "is_strict": options.get("in_order") == "strict",
         "name": label(options.get("name")),
         **_time_fields(options, now),
         "metadata_text": _metadata_text(options.get("metadata")),
@@ -226,7 +227,8 @@ def _deduplication_key(options: Mapping[str, Any]) -> str | None:
 def _is_in_order(options: Mapping[str, Any]) -> bool:
     if (in_order := options.get("in_order")) is None:
         return False
-    check_kind(in_order, bool, "in_order", "True or False")
+    if in_order != "strict":
+        check_kind(in_order, bool, "in_order", 'True or False, or "strict"')
     if in_order and (options.get("deduplication_key") is not None or options.get("replace")):
         raise ValueError(
             "in_order runs every call, so it takes no deduplication_key or replace; use key= for an enqueue that "

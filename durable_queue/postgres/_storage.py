@@ -95,6 +95,7 @@ class PostgresQueueStorage(QueueStorage):
         | Capability.ENCRYPTION
         | Capability.CACHE
         | Capability.IN_ORDER
+        | Capability.STRICT_ORDER
     )
 
     def __init__(

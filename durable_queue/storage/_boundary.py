@@ -44,6 +44,7 @@ _NEEDS = {
     Capability.REQUESTS: Capability.ATOMIC | Capability.SHARED,
     Capability.CACHE: Capability.ATOMIC,
     Capability.IN_ORDER: Capability.ATOMIC | Capability.CHILDREN,
+    Capability.STRICT_ORDER: Capability.ATOMIC | Capability.CHILDREN | Capability.IN_ORDER,
 }
 
 
@@ -125,9 +126,9 @@ class StorageBoundary(ForwardingStorage):
         """Return what the adapter has yet to declare for some capabilities, including the ones that those need."""
         for capability in needed:
             needed |= _NEEDS.get(capability, Capability.NONE)
-        # These two are ignored while one that they need is missing, so the adapter may have declared them already.
+        # These are ignored while one that they need is missing, so the adapter may have declared them already.
         if isinstance(declared := self.inner.capabilities, Capability):
-            needed &= ~(declared & (Capability.CACHE | Capability.IN_ORDER))
+            needed &= ~(declared & (Capability.CACHE | Capability.IN_ORDER | Capability.STRICT_ORDER))
         return needed & ~self.capabilities
 
     def refusal(self, template: str, cause: Capability, also: Capability = Capability.NONE) -> str:

@@ -75,6 +75,7 @@ def thaw(task: StoredTask) -> Any:  # noqa: PLR0915 - one statement for each fie
     copy.runs_once = task.runs_once
     copy.is_replacing = task.is_replacing
     copy.in_order = task.in_order
+    copy.is_strict = task.is_strict
     copy.reached_front = task.reached_front
     copy.has_ordered_owner = task.has_ordered_owner
     copy.try_until = task.try_until

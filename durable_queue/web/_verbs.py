@@ -11,6 +11,7 @@ from durable_queue._operator.advising import Advice, offers_for
 from durable_queue._operator.change import Change, cancel_and_count, retry_with_causes
 from durable_queue._operator.display import describe_count
 from durable_queue._operator.rescheduling import can_run_now, can_start_now, run_now, start_now
+from durable_queue._operator.states import stops_group
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask
 
@@ -135,6 +136,6 @@ def buttons_for(task: StoredTask, advice: Advice) -> list[tuple[Verb, StoredTask
 
 
 def _verb_for(change: Change, target: StoredTask) -> Verb:
-    if change.verb == "cancel" and target.status.is_terminal:
+    if change.verb == "cancel" and target.status.is_terminal and not stops_group(target):
         return CANCEL_CHILDREN
     return FRESH if change.fresh else VERBS[change.verb]

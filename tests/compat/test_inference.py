@@ -13,7 +13,12 @@ from tests.helpers.support import Work
 
 ALL = ~Capability.NONE
 OF_4901CAF = ALL & ~(
-    Capability.CHILDREN | Capability.METADATA | Capability.ENCRYPTION | Capability.CACHE | Capability.IN_ORDER
+    Capability.CHILDREN
+    | Capability.METADATA
+    | Capability.ENCRYPTION
+    | Capability.CACHE
+    | Capability.IN_ORDER
+    | Capability.STRICT_ORDER
 )
 """Nothing shows that an adapter keeps the newer fields, unless it inherits from one of ours."""
 OF_MEMORY = MemoryQueueStorage.capabilities

@@ -22,6 +22,7 @@ MOVES = {
     "schedule_retry": (lambda task: transitions.schedule_retry(task, BAD, NOW, NOW), {R}, S),
     "cancel": (lambda task: transitions.cancel(task, NOW), {W, P, S, R}, CANCELLED),
     "expire": (lambda task: transitions.expire(task, NOW), {W, P, S}, CANCELLED),
+    "dismiss": (lambda task: transitions.dismiss(task, NOW), {FAILED}, CANCELLED),
     "request_cancel": (lambda task: transitions.request_cancel(task, NOW), {R}, R),
     "hand_off": (lambda task: transitions.hand_off(task, "ref", None, NOW), {R}, R),
     "wait_for_children": (
@@ -59,7 +60,7 @@ def test_every_move_from_every_status_is_made_or_refused_without_a_trace(move, s
 
 
 def test_the_table_holds_just_the_moves_that_there_are():
-    """S6.3: nothing leaves completed, and only a retry leaves failed and cancelled."""
+    """S6.3, S32.11: nothing leaves completed."""
     made = {status: set() for status in TaskStatus}
     for _, sources, target in MOVES.values():
         for source in sources:

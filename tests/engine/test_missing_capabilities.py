@@ -75,6 +75,8 @@ REPLACE = {"deduplication_key": "k", "replace": True}
         ("", False, IN_ORDER, "ATOMIC CHILDREN IN_ORDER"),
         ("", False, IN_ORDER | METADATA, "ATOMIC CHILDREN IN_ORDER METADATA"),
         ("ATOMIC IN_ORDER", False, IN_ORDER, "CHILDREN"),
+        ("ATOMIC CHILDREN IN_ORDER", False, IN_ORDER | {"in_order": "strict"}, "STRICT_ORDER"),
+        ("", False, IN_ORDER | {"in_order": "strict"}, "ATOMIC CHILDREN IN_ORDER STRICT_ORDER"),
         ("", False, REPLACE | METADATA, "ATOMIC METADATA STEPS"),
         ("ATOMIC METADATA", False, REPLACE | METADATA, "STEPS"),
         ("", True, {}, "ATOMIC CHILDREN"),

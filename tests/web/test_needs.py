@@ -123,3 +123,20 @@ def test_the_retry_of_a_row_outdates_no_failure_of_another_type(queue, mount, ca
 
     assert "would outdate an earlier failed task" in page.text
     assert queue.get_task(later).status is TaskStatus.FAILED
+
+
+@pytest.mark.parametrize("shown", [0, 1], ids=["failed", "stopped"])
+def test_the_dashboard_offers_to_retry_or_cancel_the_task_that_stops_a_group(queue, mount, shown):
+    """S32.13."""
+    ids = queue.enqueue_all([fetch.bind("gone"), fetch.bind("home")], group="item", in_order="strict")
+    queue.drain()
+    client = mount(queue, allow_changes=True)
+
+    page = client.get("task", {"X-Refresh": "1"}, id=ids[shown])
+
+    assert "retried with success, cancelled or deleted" in page.text
+    assert "No job needs" not in client.get().text
+    retry, cancel = (action for action in page.actions if f"&id={ids[0]}" in action)
+    assert ("verb=retry&" in retry, "verb=cancel&" in cancel) == (True, True)
+    client.post(cancel)
+    assert queue.result(ids[1]) == "home"

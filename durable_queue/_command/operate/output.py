@@ -24,7 +24,7 @@ from durable_queue._operator.display import (
     result_of,
     visible,
 )
-from durable_queue._operator.states import STATUSES, cause_id, is_parked_parent
+from durable_queue._operator.states import STATUSES, cause_id, is_parked_parent, stops_group
 from durable_queue.errors import SHORT_ID_LENGTH
 
 MAX_NAMED = 3
@@ -238,6 +238,10 @@ def describe_needs(task: StoredTask, related: Mapping[str, StoredTask], family: 
     """Return the names of a task's unfinished dependencies, or the number of all if `related` lacks some."""
     if task.outlasts:
         return "the rest of its tree" + ("" if task.in_order else ", before it gives up its key")
+    if task.is_strict and (
+        failed := [one for one in map(related.get, task.behind) if one and stops_group(one)]
+    ):
+        return f"{name_of(failed[0])}, which has failed"
     if turn := _turn_of(task, related):
         return f"its turn, after {some_of(turn)}"
     if task.in_order and not task.depends_on:

@@ -350,13 +350,20 @@ class _Examiner:
         if explanation.is_passed:
             finding.add("If that work is still wanted, have the program enqueue a new task.")
             finding.is_stuck = True
+            if explanation.stops_group:
+                await self._advise_on_stop(finding, advice)
             return finding
         if explanation.status.is_terminal:
             await self._describe_repair(finding, advice)
             if explanation.would_pass:
                 finding.purpose, finding.is_for_tree = "To retry the first failed task of its group", False
+            elif explanation.stops_group:
+                finding.purpose = finding.purpose or "To retry it"
             return finding
         root = explanation.cause or explanation
+        if root.stops_group and advice.others:
+            await self._advise_on_stop(finding, advice)
+            return finding
         texts = list(advice.obstacles)
         if advice.needs_damaged_record:
             texts.append("Restore a backup, or have the program delete that record.")
@@ -378,6 +385,13 @@ class _Examiner:
             finding.purpose = "The chain is too long to follow. To search all tasks for a cause"
             finding.command = self.store.command("why")
         return finding
+
+    async def _advise_on_stop(self, finding: _Finding, advice: Advice) -> None:
+        """Advise the retry of the failed task that stops a group, or its cancel if it cannot be retried."""
+        remedy = advice.retry or advice.others[0]
+        finding.is_stuck = True
+        finding.purpose = f"To {remedy.change.verb} the failed task"
+        finding.command = await self._command_for(remedy)
 
     async def _describe_repair(self, finding: _Finding, advice: Advice) -> None:
         """Add the advice for a task that has failed or was cancelled."""

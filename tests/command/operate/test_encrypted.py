@@ -121,6 +121,21 @@ def test_a_rescheduled_task_and_an_extra_run_stay_readable(cli, encrypted, folde
     assert not files_with_secret(folder)
 
 
+def test_a_stop_can_be_ended_without_the_key(cli, encrypted, folder):
+    """S32.11."""
+    with program(old) as queue:
+        calls = throw.bind(SECRET), echo.bind(SECRET)
+        failed, stopped = queue.enqueue_all(calls, group="item", in_order="strict")
+        queue.drain()
+
+    assert cli(f"cancel q.db {failed}")[::2] == (0, "")
+
+    with program(old) as queue:
+        assert queue.result(stopped) == SECRET
+        assert SECRET in queue.get_task(failed).failures[-1].error
+    assert not files_with_secret(folder)
+
+
 def test_a_parent_that_lacks_only_the_key_is_listed_as_parked(cli, encrypted):
     """S27.5."""
     assert cli("cancel q.db late").status == 0

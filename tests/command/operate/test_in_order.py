@@ -108,3 +108,52 @@ def test_a_retry_of_one_type_outdates_no_failure_of_another(cli):
 
     assert (said.status, "would outdate an earlier failed task" in " ".join(said.err.split())) == (1, True)
     assert states() == {"one": "pending", "two": "failed", "three": "failed", "four": "failed"}
+
+
+def store_stop(*, is_passed=False):
+    strict = {"group": "g", "in_order": True, "is_strict": True}
+    behind = {"needs": ["bad"], "behind": frozenset({"id-bad"}), "tolerated": frozenset({"id-bad"})}
+    bad = task("bad", "failed", **strict)
+    between = [task("done", "completed", group="g", in_order=True)] if is_passed else []
+    store(bad, *between, task("next", "waiting", **strict, **behind))
+
+
+@pytest.mark.parametrize("asked", ["", "bad", "next"])
+def test_why_names_the_failure_that_stops_a_group_and_the_ways_out(cli, asked):
+    """S32.13."""
+    store_stop()
+
+    said = cli(f"why q.db {asked}")
+
+    assert (said.status, said.advice) == (1, "retry q.db bad")
+    assert "is retried with success, cancelled or deleted" in " ".join(said.out.split())
+    assert "tolerated" not in said.out
+    assert "bad, which has failed" in cli("list q.db").out
+
+
+@pytest.mark.parametrize("asked", ["", "bad", "next"])
+def test_why_advises_the_cancel_of_a_stop_that_was_passed(cli, asked):
+    """S32.13."""
+    store_stop(is_passed=True)
+
+    said = cli(f"why q.db {asked}")
+
+    assert (said.status, said.advice) == (1, "cancel q.db bad")
+
+
+@pytest.mark.parametrize(
+    ("command", "after"),
+    [
+        ("cancel q.db bad", {"bad": "cancelled", "next": "pending"}),
+        ("cancel q.db --group=g", {"bad": "cancelled", "next": "cancelled"}),
+        ("retry q.db bad", {"bad": "pending", "next": "waiting"}),
+        ("purge q.db --status failed --older-than 0s", {"bad": "failed", "next": "waiting"}),
+    ],
+)
+def test_the_commands_end_a_stop_and_a_purge_does_not(cli, command, after):
+    """S32.11, S32.12."""
+    store_stop()
+
+    said = cli(command)
+
+    assert (said.status, said.err, states()) == (0, "", after)

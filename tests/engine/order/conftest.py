@@ -15,6 +15,7 @@ class Outbox:
     def __init__(self, make_queue):
         self.calls, self.failing, self.stalled = [], set(), {}
         self.began = defaultdict(asyncio.Event)
+        self.in_order = True
 
         @task
         async def send(text: str) -> str:
@@ -43,7 +44,7 @@ class Outbox:
     async def add(self, change, **options):
         """Enqueue a text or a call at the end of the group "item"."""
         call = self.send.bind(change) if isinstance(change, str) else change
-        return await self.queue.enqueue(call, **{"group": "item", "in_order": True} | options)
+        return await self.queue.enqueue(call, **{"group": "item", "in_order": self.in_order} | options)
 
     async def run(self, *changes, failing=""):
         """Enqueue some changes and run all that is ready; return their ids. Some texts fail meanwhile."""

@@ -317,6 +317,7 @@ for _field in (
     ("outlasts", frozenset()),
 ):
     fails("test_the_fields_of_the_order_come_back")(_drops(*_field))
+fails("test_a_strict_task_comes_back_strict")(_drops("is_strict", False))
 
 
 @fails("test_the_fields_of_the_order_come_back")
@@ -397,6 +398,7 @@ async def test_preconditions_have_to_see_the_front(tmp_path):
         (Capability.ENCRYPTION, "test_every_text_is_rewritten"),
         (Capability.CACHE, "test_entries_come_back_by_name"),
         (Capability.IN_ORDER, "test_the_fields_of_the_order_come_back"),
+        (Capability.STRICT_ORDER, "test_a_strict_task_comes_back_strict"),
     ],
 )
 async def test_a_part_is_skipped_without_its_capability(tmp_path, capability, test):

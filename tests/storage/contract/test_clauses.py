@@ -51,6 +51,7 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "runsOnce",
             "isReplacing",
             "inOrder",
+            "isStrict",
             "reachedFront",
             "hasOrderedOwner",
             "tryUntil",
@@ -90,6 +91,7 @@ def test_the_full_record_has_no_default():
         "in_order",
         "reached_front",
         "has_ordered_owner",
+        "is_strict",
         "try_until",
     ]
 

@@ -100,6 +100,24 @@ async def test_the_newest_member_may_be_cancelled_but_not_deleted_before_the_com
     assert calls == [1, 3]
 
 
+async def test_a_strict_task_of_an_open_transaction_stops_at_a_failure_that_it_has_not_seen(program, connect):
+    """S32.10."""
+    queue = await program(lambda work, context: 1 / work.n)
+    strict = ORDER | {"in_order": "strict"}
+    failed, db = await queue.enqueue(Work(0), **strict), await connect("REPEATABLE READ")
+    task_id = await PostgresEnqueuer(db, queue).enqueue(Work(1), **strict)
+    await queue.start()
+    await queue.wait(failed, timeout=60)
+
+    await db.commit()
+    await queue.result(await queue.enqueue(Work(2)), timeout=60)
+    await queue.drain()
+
+    assert (await queue.explain(task_id)).short == "Stopped: an earlier task failed"
+    await queue.cancel(failed)
+    assert await queue.result(task_id, timeout=60) == 1
+
+
 async def test_a_late_commit_with_the_earlier_place_runs_alone(program, calls, connect):
     may_end = asyncio.Event()
 

@@ -35,6 +35,7 @@ FULL = full_task(
     try_until=datetime(2030, 1, 1, 0, 0, 0, 1, tzinfo=UTC),
     has_ordered_owner=True,
     in_order=True,
+    is_strict=True,
     **dict.fromkeys(["turn", "behind", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
     payload_facts='{".ü":{"unset":["a"]}}',
     result_facts='{"makers":["load"]}',
