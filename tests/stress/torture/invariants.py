@@ -221,7 +221,8 @@ def only_what_ran_changes(history: History, before: Stored, after: Stored) -> It
         now = after.get(task.id)
         if now is None:
             yield f"{told(task)} is gone"
-        elif now == task:
+        elif now == task or (task.is_strict and (task.status, now.status) == ("failed", "cancelled")):
+            # The next process cancels the task that has stopped a group.
             continue
         elif task.status.is_terminal:
             yield f"{told(task)} had ended and is now {told(now)}"

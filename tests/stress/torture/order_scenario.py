@@ -1,5 +1,6 @@
 """A third scenario for the kills at each write: a program whose changes have to arrive in order."""
 
+from tests.stress.torture.outbox import STRICT
 from tests.stress.torture.process_run import HOUR, SECOND, ProcessRun, finish
 
 ITEM = "item"
@@ -10,6 +11,7 @@ async def play_order(run: ProcessRun) -> None:
     await send_a_backlog(run)
     await cancel_and_retry(run)
     await append_with_the_clock_set_back(run)
+    await stop_at_failures(run)
     # The start of the next process would repair a task that was left waiting.
     assert not await run.queue.get_tasks(status="waiting")
 
@@ -19,6 +21,10 @@ async def finish_order(run: ProcessRun) -> None:
     await run.outbox.append(run.queue, ITEM, {f"before {run.clock.now()}": "flaky"}, priority=9)
     await run.ask("start")
     await run.outbox.append(run.queue, ITEM, {f"after {run.clock.now()}": "plain"}, priority=9)
+    await run.outbox.append(run.queue, STRICT, {f"late {run.clock.now()}": "plain"})
+    await run.pass_time()
+    while await run.outbox.end_stop(run.queue, "cancel"):
+        await run.pass_time()
     await finish(run)
 
 
@@ -53,3 +59,13 @@ async def append_with_the_clock_set_back(run: ProcessRun) -> None:
         await run.outbox.append(run.queue, ITEM, {"l": "plain", "m": "plain"})
     await run.outbox.cancel(run.queue, ITEM, "l")
     await run.pass_time(9 * SECOND)
+
+
+async def stop_at_failures(run: ProcessRun) -> None:
+    """Have a strict group stop twice, and end one stop by a cancel and the other by a deletion."""
+    await run.outbox.append(run.queue, STRICT, {"p": "doomed", "q": "plain", "r": "doomed parent"})
+    await run.pass_time()
+    await run.outbox.append(run.queue, STRICT, {"s": "plain"})
+    for verb in "cancel", "delete":
+        assert await run.outbox.end_stop(run.queue, verb)
+        await run.pass_time()

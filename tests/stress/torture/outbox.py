@@ -1,10 +1,11 @@
-"""Calls with ``in_order=True`` that journal themselves, for `order_scenario` and `multi_process`."""
+"""Calls with `in_order` that journal themselves, for `order_scenario` and `multi_process`."""
 
 import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from itertools import permutations
 from math import inf
 from typing import Any
 
@@ -13,6 +14,9 @@ from tests.stress.torture.journal import Journal, Line
 from tests.stress.torture.order_law import Append, Attempt, check_arrival, check_order
 
 TYPES = ("send", "split")
+
+STRICT = "strict item"
+"""The group whose calls are strict."""
 
 FATES = ("plain", "flaky", "parent", "doomed", "doomed parent")
 """A flaky call fails once, and a doomed one always. A parent has a flaky child, and a plain or a doomed one."""
@@ -63,13 +67,24 @@ class Outbox:
             for text, fate in fates.items()
         ]
         self._note("append", group, fates=fates)
-        ids = await queue.enqueue_all(calls, group=group, in_order=True, **options)
+        ids = await queue.enqueue_all(
+            calls, group=group, in_order="strict" if group == STRICT else True, **options
+        )
         self._note("answer", group, fates=fates)
         self._ids.update(zip(fates, ids, strict=True))
 
     async def cancel(self, queue: DurableQueue, group: str, text: str) -> None:
         self._note("cancel", group, text=text)
         await queue.cancel(self._ids[text])
+
+    async def end_stop(self, queue: DurableQueue, verb: str) -> bool:
+        """Cancel or delete the task that stops the strict group; return whether there was one."""
+        for failed in await queue.get_tasks(status="failed", group=STRICT):
+            if failed.parent_id is None:
+                self._note("end of stop", STRICT, text=failed.payload["name"])
+                await getattr(queue, verb)(failed.id)
+                return True
+        return False
 
     async def retry(self, queue: DurableQueue, group: str, text: str) -> None:
         self._note("retry", group, text=text)
@@ -99,9 +114,21 @@ def check_outbox(lines: Sequence[Line], *, is_finished: bool) -> Iterator[str]:
         # An attempt has a second line unless its process was killed.
         ends = {(line["text"], line["begun"]): line["time"] for line in own["attempt"]}
         findings = list(check_order(appends, [Attempt(*start, ended) for start, ended in ends.items()]))
+        if group == STRICT:
+            findings += _check_stops(own, appends)
         if is_finished:
             findings += check_arrival(appends, {line["text"] for line in own["arrival"]})
         yield from (f"{group}: {finding}" for finding in findings)
+
+
+def _check_stops(lines: dict[str, list[Line]], appends: list[Append]) -> Iterator[str]:
+    """S32.10: yield each attempt that began behind a doomed call, before somebody had ended that stop."""
+    ended = {line["text"]: line["time"] for line in reversed(lines["end of stop"])}
+    begun = {line["text"]: line["begun"] for line in reversed(lines["attempt"])}
+    for doomed, later in permutations(appends, 2):
+        is_behind = doomed.may_die and doomed.precedes(later)
+        if is_behind and begun.get(later.text, inf) < ended.get(doomed.text, inf):
+            yield f"{later.text!r} ran behind the failed {doomed.text!r}"
 
 
 def _appends(lines: dict[str, list[Line]]) -> list[Append]:

@@ -28,7 +28,7 @@ IN_RECOVERY = [
 ]
 # The first ones come while a replace and a cancel pass through the mailbox. That run makes some 50 writes.
 OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
-IN_ORDER = [f"{write}:after order" for write in (9, 14, 19, 29, 38)]
+IN_ORDER = [f"{write}:after order" for write in (9, 14, 19, 29, 38, 66, 72)]
 # That run makes some 55 writes.
 IN_BATCHES = [f"{write}:{moment} batches" for write in (14, 26, 38) for moment in ("before", "after")]
 # These scenarios enqueue tasks that depend on a failed one.
@@ -48,7 +48,7 @@ def play(folder: Path, rounds: list[str]) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize(
     ("rounds", "deaths"),
-    [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7), (IN_ORDER, 5)],
+    [(AT_WORK, 22), (IN_RECOVERY, 18), (OF_CHANGES, 7), (IN_ORDER, 7)],
     ids=["at work", "in recovery", "of changes", "in order"],
 )
 def test_a_process_that_is_killed_at_a_write_loses_nothing(

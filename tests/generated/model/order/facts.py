@@ -25,6 +25,7 @@ class Call:
 
     Attributes:
         order: its group if it has `in_order`.
+        is_strict: whether that is ``in_order="strict"``.
         parent: the call that has returned it.
         owner: that parent, unless this call has a key.
         needs: the names of the calls that it depends on, takes or has returned.
@@ -36,6 +37,7 @@ class Call:
 
     name: str
     order: str | None = None
+    is_strict: bool = False
     parent: "Call | None" = None
     owner: "Call | None" = None
     needs: tuple[str, ...] = ()
@@ -72,6 +74,7 @@ class Listing(dict[Call, StoredTask]):
     Attributes:
         active: the calls that have not ended.
         dead: those that have failed or are cancelled.
+        stopping: the strict calls that have failed.
         busy: the roots of the active calls.
     """
 
@@ -79,11 +82,18 @@ class Listing(dict[Call, StoredTask]):
         super().__init__(tasks)
         self.active = [call for call, task in self.items() if not task.status.is_terminal]
         self.dead = self.having(TaskStatus.FAILED, TaskStatus.CANCELLED)
+        self.stopping = [call for call in self.having(TaskStatus.FAILED) if call.is_strict]
         self.busy = list(dict.fromkeys(call.root for call in self.active))
 
     @property
     def has_work_below_a_dead_child(self) -> bool:
         return any(call.is_below(child) for child in self.dead if child.owner for call in self.active)
+
+    def stops_of(self, call: Call) -> list[Call]:
+        return [failed for failed in self.stopping if call.is_strict and failed.precedes(call)]
+
+    def may_be_stopped(self, call: Call) -> bool:
+        return call.is_strict and any(failed.may_precede(call) for failed in self.stopping)
 
     def is_child_above_work(self, name: str) -> bool:
         children = [call for call in self if call.name == name and call.parent]

@@ -1,4 +1,4 @@
-"""The law of ``in_order=True``, judged without an oracle: from what callers were told and what functions saw.
+"""The law of `in_order`, judged without an oracle: from what callers were told and what functions saw.
 
 Of a listed task only the state counts here, and none of the fields by which the queue keeps the order.
 """
@@ -83,10 +83,12 @@ class Witness:
                 or self._is_cleanup(call)
                 or self._takes_turns(call)
                 or any(other.may_precede(call) for other in self.listed.busy)
+                or self.listed.may_be_stopped(call)
                 or (root.order and any(child.root.order == root.order for child in stopping))
                 or any(other.is_below(call) for other in self.listed.active)
             )
             demand(has_reason, "nothing waits in vain", f"{call} could start")
+            self.reached["stopped"] += bool(self.listed.stops_of(call))
 
     def _is_cleanup(self, call: Call) -> bool:
         """S4.10: such a task is ready while it waits for the trees of its dependencies, also before a retry."""
@@ -113,7 +115,7 @@ class Witness:
             call.has_completed = True
 
     def _judge_start(self, call: Call, beside: list[Call], listed: Listing) -> None:
-        """S32.1, S32.5, S32.7."""
+        """S32.1, S32.5, S32.7, S32.10."""
         root = call.root
         others = [other for other in beside if other.root.shares_order_with(root)]
         demand(not others, "one at a time", f"{call} starts while {others} is at work")
@@ -121,12 +123,15 @@ class Witness:
         # A cancel and the retry of an earlier task may both come between a claim and the call of its function.
         is_stopping = listed[call].cancel_requested
         demand(not earlier or is_stopping, "no task overtakes", f"{call} starts before {earlier} has ended")
+        failed = listed.stops_of(root)
+        demand(not failed or is_stopping, "no strict task passes a failure", f"{call} starts behind {failed}")
         later = [other for other in self.calls.values() if other.has_completed and root.precedes(other)]
         demand(not later, "no old call after a newer one", f"{call} starts after {later} has completed")
         if root.order:
             cases = {
                 "in order": True,
                 "of a child": call.owner,
+                "past a strict failure": any(one.precedes(call) for one in listed.stopping),
                 "beside another group": any(other.order for other in beside),
                 "after a dead parent": any(
                     one.precedes(call) and listed[one].children for one in listed.dead

@@ -241,7 +241,8 @@ class Program:
             needs = tuple(other for other in options.get("depends_on", ()) if other in self._id_of)
             links = ahead[-1:] if act.verb == "enqueue_chain" else ()
             order = options["group"] if options.get("in_order") else None
-            self._witness.hear(name, order=order, needs=needs + links, ahead=ahead)
+            is_strict = options.get("in_order") == "strict"
+            self._witness.hear(name, order=order, is_strict=is_strict, needs=needs + links, ahead=ahead)
             ahead += (name,)
             yield (
                 self._functions[kind].bind(name),

@@ -93,10 +93,12 @@ class Retry:
         if any(call.may_precede(one) for one in self._completed):
             return "a later task has completed"
         first = [one for one in before.busy if not any(other.precedes(one) for other in before.active)]
-        if any(call.may_precede(one) for one in first):
+        if any(call.may_precede(one) and not before.stops_of(one) for one in first):
             return "a later task is at the front"
         if before[call].children and any(one.may_precede(call) for one in before.busy):
             return "its children would overtake"
+        if before[call].children and before.may_be_stopped(call):
+            return "its children would pass a failure"
         return None
 
     def _is_cut_off(self, call: Call) -> bool:

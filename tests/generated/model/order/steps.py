@@ -85,6 +85,11 @@ class Chooser:
         self._weights = {verb: weight * self._one(0.2, 1, 1, 3) for verb, weight in VERBS.items()}
         self._rate = self._one(0.02, 0.08, 0.2)
         self._listed = Listing()
+        # Most walks have no strict task, because a stopped group meets fewer of the other cases.
+        self._orders = self._one(["strict"], ["strict", "strict", True]) if seed % 3 == 2 else []
+        if self._orders:
+            self._weights["raise"] *= 2
+            self._weights["purge dead"] *= 3
 
     def draw(self, listed: Listing, *, is_started: bool) -> Step:
         self._listed = listed
@@ -108,6 +113,7 @@ class Chooser:
                 return GROUPS
             case "cancel":
                 calls = [*listed.active, *listed.dead[-1:], *(one.root for one in listed.active if one.owner)]
+                calls += listed.stopping * 3
             case "hold" | "reschedule":
                 calls = listed.active
             case "release":
@@ -115,7 +121,7 @@ class Chooser:
             case "retry" | "replay":
                 calls = [*listed.dead, *listed.dead[-3:], *listed.having(TaskStatus.RETRY_SCHEDULED)]
             case "delete":
-                calls = [call for call in listed if call not in listed.active]
+                calls = [call for call in listed if call not in listed.active] + listed.stopping * 3
             case _ if verb in ENDINGS:
                 calls = listed.having(TaskStatus.RUNNING)
             case _:
@@ -162,6 +168,8 @@ class Chooser:
 
     def _member(self, *, may_have_key: bool) -> New:
         options = {"group": self._one(*GROUPS), **self._some(0.85, in_order=True)}
+        if self._orders and "in_order" in options:
+            options["in_order"] = self._one(*self._orders)
         options |= self._some(
             self._rate,
             delay=self._one(1, 5) * MINUTE,

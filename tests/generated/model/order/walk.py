@@ -83,11 +83,18 @@ class Walk:
             *(Act("release", call.name, {}) for call in listed.active if listed[call].held),
             *(Act("return", call.name, {}) for call in listed.having(TaskStatus.RUNNING)),
         )
+        await self._pass_all_times()
+        # A task that goes on may fail by a dependency, and stop its group again.
+        while stopping := self.witness.listed.stopping:
+            await self._take(Act("cancel", stopping[0].name, {}))
+            await self._pass_all_times()
+        left = self.witness.listed.active
+        demand(not left, "all tasks end", f"{left} is left")
+
+    async def _pass_all_times(self) -> None:
         now = self._program.clock.now()
         last = max([now, *(task.next_attempt_at or now for task in self.witness.listed.values())])
         await self._take(Act("pass time", None, {"seconds": (last - now).total_seconds() + MINUTE}))
-        left = self.witness.listed.active
-        demand(not left, "all tasks end", f"{left} is left")
 
     async def _take(self, *step: Act) -> None:
         before = self.witness.listed
@@ -105,8 +112,26 @@ class Walk:
                 self.witness.reached[act.verb] += 1
         if len(step) == 1 and step[0].verb in RETRIES:
             self._judge_retry(step[0], answers[0], before)
+        if len(step) == 1 and not has_fault and answers[0] != NOT_MADE:
+            self._judge_stops(step[0], before)
         if self._program.is_started:
             self.witness.judge_waits(self._program.may_start)
+
+    def _judge_stops(self, act: Act, before: Listing) -> None:
+        """S32.11, S32.12: what an act that was alone in its step has done to the failed strict tasks."""
+        after = self.witness.listed
+        for call in before.stopping:
+            is_waited_for = any(call in before.stops_of(one) for one in before.active if one in after.active)
+            if act.verb in ("cancel", "cancel_group") and act.target in (call.name, call.order):
+                demand(after[call].status is TaskStatus.CANCELLED, "a stop can be ended", f"{call} stays")
+            elif (act.verb, act.target) == ("delete", call.name):
+                is_needed = any(call.name in one.needs for one in before.active)
+                demand(call not in after or is_needed, "a stop can be ended", f"{call} stays")
+            elif act.verb == "purge dead" and is_waited_for:
+                demand(call in after, "a purge ends no stop", f"{call} is gone")
+            else:
+                continue
+            self.witness.reached[f"{act.verb} at a stop"] += is_waited_for
 
     def _judge_retry(self, act: Act, answer: Any, before: Listing) -> None:
         retry = Retry(self.witness, before)
