@@ -1109,7 +1109,9 @@ class Oracle:
     def _expire(self, items: Sequence[Item]) -> bool:
         for item in items:
             self._end(item, "cancelled", "TaskExpiredError")
-        self._expired += [item.id for item in items if item.inputs]
+        # No clause orders the expiries of one write, and the order decides whether a shared input is still needed.
+        in_order = sorted(items, key=lambda item: (item.expires, item.id))
+        self._expired += [item.id for item in in_order if item.inputs]
         return bool(items)
 
     def _cancel_inputs_of_expired(self, noticed: Collection[str] = ()) -> bool:
