@@ -15,7 +15,8 @@ A retry by hand gives a task its old place. That is refused once a later task ha
 being at the front.
 
 A *strict* task that has failed *stops* the later strict tasks. Advancing puts the first of them behind the failed task,
-so it is looked at again when that task ends anew, by a retry or a cancel, or is deleted.
+so it is looked at again when that task ends anew, by a retry or a cancel, or is deleted. A strict task that has failed
+at the front has also passed the earlier strict ones.
 """
 
 from __future__ import annotations
@@ -36,8 +37,6 @@ NO_ORDER = (
     "use a built-in storage, or order the tasks with depends_on"
 )
 NO_STRICT_ORDER = 'this storage does not declare {}, which in_order="strict" needs; use a built-in storage'
-
-_FAILURES_AT_ONCE = 20
 
 
 async def last_member(tx: Transaction, group: str) -> StoredTask | None:
@@ -99,32 +98,8 @@ async def stopped_by(tx: Transaction, task: StoredTask) -> StoredTask | None:
     while unwritten := _unwritten(tx, [tx.places.nearest(unwritten[0], FAILED, backwards=True)]):
         if unwritten[0].is_strict:
             break
-    return max(filter(None, [*unwritten, await _stored_stop(tx, task)]), key=order_key, default=None)
-
-
-async def _stored_stop(tx: Transaction, task: StoredTask) -> StoredTask | None:
-    """Search the stored failures before a task, which may be many members that are not strict.
-
-    The search ends at a completed strict task, because nothing had stopped that one. It still reads the first page
-    whole, because an enqueue that was committed late can have put a task before the completed one.
-    """
-    wanted, after = TaskFilter(frozenset({FAILED}), group=task.group), task
-    completed = None
-    while page := await tx.storage.get_matching(
-        wanted, newest_first=True, limit=_FAILURES_AT_ONCE, after=after
-    ):
-        for stored in page:
-            if (failed := tx.records.get(stored.id, stored)) and stops_group(failed):
-                return failed
-        if after is task:
-            completed = await _find_stored(
-                tx, task.group, {COMPLETED}, after=task, backwards=True, only_strict=True
-            )
-        after = page[-1]
-        if completed and order_key(after) < order_key(completed):
-            break
-        await checkpoint()
-    return None
+    stored = await _find_stored(tx, task.group, {FAILED}, after=task, backwards=True, only_strict=True)
+    return max(filter(None, [*unwritten, stored]), key=order_key, default=None)
 
 
 async def first_in_line(tx: Transaction, task: StoredTask) -> StoredTask | None:
@@ -141,7 +116,7 @@ async def first_in_line(tx: Transaction, task: StoredTask) -> StoredTask | None:
 
 
 async def passed_among(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, StoredTask]:
-    """Return, by the id of each of these tasks that was passed, a later task that has completed or is at the front."""
+    """Return, by the id of each of these tasks that was passed, a later task that has had its turn."""
     passed = {}
     for members in _by_group(tasks):
         later = None
@@ -151,6 +126,26 @@ async def passed_among(tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str
             if later is None or order_key(later) < order_key(task):
                 break
             passed[task.id] = later
+        passed |= await _passed_by_stop(
+            tx, [one for one in members if one.is_strict and one.id not in passed]
+        )
+    return passed
+
+
+async def _passed_by_stop(tx: Transaction, members: list[StoredTask]) -> dict[str, StoredTask]:
+    """Do what `passed_among` does for some strict tasks of one group, which may have stopped at a later one.
+
+    That failed task has had its turn, and keeps it. Otherwise a retry of the group would first run the tasks that the
+    user has dismissed.
+    """
+    passed, failed = {}, None
+    for task in members:
+        if failed is None or order_key(failed) <= order_key(task):
+            failed = await _nearest(tx, task, {FAILED})
+        if failed is None:
+            break
+        if failed.is_strict and failed.reached_front:
+            passed[task.id] = failed
     return passed
 
 

@@ -98,8 +98,10 @@ def wants_to_replace(options: Mapping[str, Any]) -> bool:
 def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
     """Check the options of a task, and return the fields of the record that they set."""
     check_kind(options.get("retry_policy"), durable_queue.RetryPolicy, "retry_policy", "a RetryPolicy")
-    on_failure = options.get("on_dependency_failure", durable_queue.DependencyFailurePolicy.CANCEL)
-    if not isinstance(on_failure, durable_queue.DependencyFailurePolicy):
+    policies, is_strict = durable_queue.DependencyFailurePolicy, options.get("in_order") == "strict"
+    # A cancelled task stops nothing, so the group would go on without a task that only its dependency has kept back.
+    on_failure = options.get("on_dependency_failure", policies.FAIL if is_strict else policies.CANCEL)
+    if not isinstance(on_failure, policies):
         raise TypeError("on_dependency_failure must be a DependencyFailurePolicy")
     if options.get("key") is not None and options.get("deduplication_key") is not None:
         raise ValueError(
@@ -114,7 +116,7 @@ def fields_of(options: Mapping[str, Any], now: datetime) -> dict[str, Any]:
         "on_dependency_failure": on_failure,
         "group": _optional_name(options, "group"),
         "in_order": _is_in_order(options),
-        "is_strict": options.get("in_order") == "strict",
+        "is_strict": is_strict,
         "name": label(options.get("name")),
         **_time_fields(options, now),
         "metadata_text": _metadata_text(options.get("metadata")),
@@ -227,8 +229,9 @@ def _deduplication_key(options: Mapping[str, Any]) -> str | None:
 def _is_in_order(options: Mapping[str, Any]) -> bool:
     if (in_order := options.get("in_order")) is None:
         return False
-    if in_order != "strict":
-        check_kind(in_order, bool, "in_order", 'True or False, or "strict"')
+    if not (isinstance(in_order, bool) or in_order == "strict"):
+        given = repr(in_order) if isinstance(in_order, str) else type(in_order).__name__
+        raise TypeError(f'in_order must be True or False, or "strict", not {given}')
     if in_order and (options.get("deduplication_key") is not None or options.get("replace")):
         raise ValueError(
             "in_order runs every call, so it takes no deduplication_key or replace; use key= for an enqueue that "
@@ -250,6 +253,7 @@ def _time_fields(options: Mapping[str, Any], now: datetime) -> dict[str, datetim
     expires_at = _instant(options, "expires_at", "expires_in", now, past_is_none=False)
     try_until = _instant(options, "try_until", "try_for", now, past_is_none=False)
     if try_until is not None:
+        # Such a `try_for` is a misunderstanding. A `try_until` may come from data, and then the task just expires.
         if start is not None and start >= try_until and options.get("try_for") is not None:
             raise ValueError(
                 "try_for counts from the enqueue, so this task would expire before its delay or run_at; "

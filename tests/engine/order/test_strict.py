@@ -147,6 +147,24 @@ async def test_each_kind_of_failure_stops_a_task_that_is_enqueued_later(outbox, 
 
 
 @atomic_only
+async def test_the_retry_of_a_stopped_group_does_not_send_what_was_dismissed_before(outbox):
+    """S32.11."""
+    queue = outbox.queue
+    refused, unwanted, _, _ = await outbox.run(*"abcd", failing="a")
+    outbox.failing = {"c"}
+    await queue.cancel(unwanted)
+    await queue.cancel(refused)
+    assert await outbox.sent() == "ac"
+    outbox.failing = set()
+
+    with pytest.raises(TaskStateError, match="in_order"):
+        await queue.retry(refused)
+    assert await queue.retry_group("item") == 1
+
+    assert await outbox.sent() == "accd"
+
+
+@atomic_only
 async def test_a_cancel_is_announced_and_counted_and_leaves_the_dependents_cancelled(outbox):
     """S32.11."""
     queue = outbox.queue
@@ -224,15 +242,33 @@ async def test_a_failure_that_was_passed_still_stops_and_can_only_be_given_up(ou
 
 
 async def two_failures(outbox, second):
-    """Return two failed tasks and a stopped one. The first was cancelled while the second ran."""
+    """Return a failed task, and a later one that had failed too and is cancelled. A third task is stopped."""
     first = await outbox.add("a", delay=HOUR)
     await outbox.queue.cancel(first)
-    ids = await outbox.run(second, "c", failing="b")
+    [later] = await outbox.run(second, failing="b")
+    await outbox.queue.cancel(later)
     outbox.failing = {"a"}
     await outbox.queue.retry(first)
+    stopped = await outbox.add("c")
     assert await outbox.sent() == "ba"
     outbox.failing = set()
-    return first, *ids
+    return first, later, stopped
+
+
+@atomic_only
+async def test_a_task_whose_dependency_fails_stops_the_group_too(outbox):
+    """S32.10."""
+    upload = await outbox.add("u", group="files", in_order=False, delay=HOUR)
+    await outbox.add("a", depends_on=[upload])
+    await outbox.add("b")
+    outbox.failing = {"u"}
+    await outbox.queue.reschedule(upload, delay=0)
+    assert await outbox.sent() == "u"
+    outbox.failing = set()
+
+    await outbox.queue.retry(upload, dependents=True)
+
+    assert await outbox.sent() == "uuab"
 
 
 @atomic_only
@@ -251,20 +287,23 @@ async def test_a_retried_task_waits_behind_an_earlier_failure(outbox):
 @atomic_only
 async def test_the_children_of_a_retried_parent_do_not_pass_an_earlier_failure(outbox):
     """S32.10."""
-    first, parent, _ = await two_failures(outbox, outbox.send_all.bind(["b"]))
+    first, parent, stopped = await two_failures(outbox, outbox.send_all.bind(["b"]))
 
     with pytest.raises(TaskStateError, match=f"behind the failed task {first!r}"):
         await outbox.queue.retry(parent)
+    await outbox.queue.cancel(stopped)
     await outbox.queue.cancel(first)
     await outbox.queue.retry(parent)
 
-    assert await outbox.sent() == "babc"
+    assert await outbox.sent() == "bab"
 
 
 @atomic_only
 async def test_a_purge_keeps_each_failure_while_a_task_waits_behind_it(outbox):
     """S32.12: the waiting task depends only on the nearer one."""
-    *_, stopped = await two_failures(outbox, "b")
+    [first] = await outbox.run("a", failing="a")
+    await outbox.add("b", depends_on=[first])
+    stopped = await outbox.add("c")
 
     assert await outbox.queue.purge(statuses=["failed"]) == 0
     await outbox.queue.cancel(stopped)
@@ -359,15 +398,14 @@ async def test_the_explanations_name_the_failed_task_and_the_ways_out(outbox):
 
 @memory_only
 @pytest.mark.medium
-async def test_the_work_does_not_grow_with_the_waiting_tasks_or_the_other_failures(outbox):
+async def test_the_work_does_not_grow_with_the_waiting_or_the_completed_tasks(outbox):
     """S32.9."""
     queue = outbox.queue
 
     async def work_with(count):
         options = {"group": str(count), "in_order": "strict"}
-        outbox.failing = {"x", "a"}
-        await queue.enqueue_all(map(outbox.send.bind, "x" * count), group=str(count), in_order=True)
-        await outbox.add("b", **options)
+        outbox.failing = {"a"}
+        await queue.enqueue_all(map(outbox.send.bind, "b" * count), **options)
         await queue.drain()
         failed, *_ = await queue.enqueue_all(map(outbox.send.bind, "aa" + "b" * count), **options)
         await queue.drain()

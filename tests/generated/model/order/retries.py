@@ -95,6 +95,11 @@ class Retry:
         first = [one for one in before.busy if not any(other.precedes(one) for other in before.active)]
         if any(call.may_precede(one) and not before.stops_of(one) for one in first):
             return "a later task is at the front"
+        stops = [
+            one for one in before.dead if before[one].is_strict and before[one].status is TaskStatus.FAILED
+        ]
+        if before[call].is_strict and any(call.may_precede(one) for one in stops):
+            return "the group has stopped at a later task"
         if before[call].children and any(one.may_precede(call) for one in before.busy):
             return "its children would overtake"
         if before[call].children and before.may_be_stopped(call):
