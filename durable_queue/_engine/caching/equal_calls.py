@@ -38,7 +38,7 @@ class Turns:
             self._forgotten.add(name)
 
     def was_forgotten(self, call: AnyCall) -> bool:
-        """Whether that has happened during the turn of a call, which then must not write back what it has read."""
+        """Whether `forget` has emptied the entry of a call during its turn. It must not write back old results then."""
         return call.name in self._forgotten
 
     def when_free(self, call: AnyCall) -> asyncio.Event:

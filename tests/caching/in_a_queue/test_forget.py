@@ -83,16 +83,13 @@ async def test_the_next_equal_call_runs_and_is_cached_again(make_queue, kind, ke
 
 
 @atomic_only
-async def test_retry_names_forget_only_for_a_cached_function_and_that_advice_works(make_queue):
+async def test_the_retry_of_a_completed_task_names_forget_and_that_advice_works(make_queue):
     """S29.24."""
     ask = asker(cache="arguments")
-    async with make_queue(tasks=[ask, same]) as queue:
-        cached, plain = await queue.enqueue_all([ask.bind("a"), same.bind("a")])
+    async with make_queue(tasks=[ask]) as queue:
+        cached = await queue.enqueue(ask.bind("a"))
         await run_until_idle(queue)
-        with pytest.raises(TaskStateError, match="enqueue a new task") as refusal:
-            await queue.retry(plain)
-        assert "forget" not in str(refusal.value)
-        with pytest.raises(TaskStateError, match=r"is cached; .* pass its call to forget, and then enqueue"):
+        with pytest.raises(TaskStateError, match="If its function is cached, first pass its call to forget"):
             await queue.retry(cached, fresh=True)
 
         await queue.forget(ask.bind("a"))
