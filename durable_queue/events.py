@@ -7,6 +7,7 @@ from typing import Any
 
 import attrs
 
+from durable_queue._compat.records import state_of, unpickle
 from durable_queue._util import json_text
 from durable_queue._util.json_text import JsonText, optional_text
 from durable_queue.errors import DurableQueueError
@@ -106,12 +107,17 @@ class TaskRetryScheduled(TaskEvent):
         failure: the error that caused it.
         next_attempt_at: when the next one is due.
         duration: how long the attempt took, on the monotonic clock; None where it was not measured.
+        try_until: the limit of the task, or None. Unless the next attempt starts before then, the task expires.
     """
 
     attempt: int
     failure: TaskFailure
     next_attempt_at: datetime
     duration: timedelta | None = None
+    try_until: datetime | None = None
+
+    __getstate__ = state_of
+    __setstate__ = unpickle
 
 
 @attrs.frozen(kw_only=True)

@@ -61,8 +61,8 @@ class ExplanationReason:
         name: the gate, the rate limit or the shared limit; for `PARKED` why the program cannot run the task. For
             `DEPENDENCY`, why a ready task waits: ``"same_key"``, ``"failed_work"`` or ``"retried_dependency"``,
             ``"earlier_run"``, or ``"last_run"``. It is ``"in_order"`` if `task_ids` begins with the first task in the
-            order of the group, or with the failed task that stops it. For `EXPIRED` it is ``"try_until"`` if the task
-            had started.
+            order of the group, or with the failed task that stops it. For `EXPIRED` it is ``"try_until"`` if that limit
+            has passed, and not `expires_in`.
         since: when the wait began, if known.
         until: the latest end of the wait (for a rate limit the earliest); None if open-ended.
         count: for `DEPENDENCY` how many dependencies are unfinished, for `LIMIT` how many tasks of the type may run at
@@ -84,6 +84,7 @@ class ExplanationReason:
         is_pause: for `RATE` whether it is the pause after a `RetryAfter`, and no rate limit.
         restarts_after: for `QUEUE_STOPPING` the ids of the running tasks that hold up the restart of a background
             worker.
+        error_type: for `EXPIRED` the class of the last error of a task with `try_until`, or None.
     """
 
     kind: ReasonKind
@@ -104,6 +105,7 @@ class ExplanationReason:
     closed_by: str | None = None
     is_pause: bool = False
     restarts_after: tuple[str, ...] = ()
+    error_type: str | None = None
 
     __getstate__ = state_of
     __setstate__ = unpickle

@@ -42,6 +42,8 @@ def with_short(task: Explanation, now: datetime, *, has_consumer: bool) -> Expla
 def _label(task: Explanation, now: datetime, *, has_consumer: bool) -> str:
     if task.status is TaskStatus.CANCELLED and task.cause and task.cause.status is TaskStatus.FAILED:
         return "Cancelled: an earlier task failed"
+    if any(one.kind is ReasonKind.EXPIRED and one.name == "try_until" for one in task.reasons):
+        return _LABELS[ReasonKind.EXPIRED]
     if task.status.is_terminal:
         return task.status.value.capitalize()
     # Beside a consumer that has not answered, it does not matter that the asking queue is idle.

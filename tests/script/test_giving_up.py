@@ -64,6 +64,26 @@ def statuses_in(storage):
     return [str(one.status) for one in asyncio.run(storage.get_all()) if one.type == "score"]
 
 
+def test_calls_that_expire_keep_back_no_others_and_are_listed_with_their_errors(capsys):
+    """S8.4, S30.22."""
+    started = {}
+
+    @task(retries=1, retry_delay=3600)
+    def ask(row: int) -> int:
+        context = TaskContext.current()
+        started[row] = (context.now() - context.record.created_at).total_seconds()
+        if row < 2:
+            raise ConnectionError
+        return row
+
+    calls = [ask.bind(row).options(try_for=60 if row < 2 else None).output_or(None) for row in range(3)]
+    with simulate():
+        assert run(calls, MemoryQueueStorage(), tasks=[ask], give_up_after=2) == [None, None, 2]
+
+    assert started == {0: 0, 1: 0, 2: 60}
+    assert "2 calls of ask expired after ConnectionError" in capsys.readouterr().err
+
+
 # By default
 
 

@@ -151,6 +151,8 @@ class Output:
                 task.outlasts or _turn_of(task, related) or _is_for_inputs(family)
             )
             return f"{'needs' if is_plain else 'waits for'} {describe_needs(task, related, family)}"
+        if task.try_until is not None and task.try_until <= now:
+            return "too late to start"
         if task.next_attempt_at is not None and task.next_attempt_at > now:
             due = f"due {describe_time(task.next_attempt_at)}"
             if task.try_until is not None and task.try_until <= task.next_attempt_at:

@@ -47,6 +47,13 @@ def log_event(event: QueueEvent) -> None:
             _log(logging.DEBUG, event, f"started (attempt {event.attempt})")
         case TaskCompleted():
             _log(logging.INFO, event, f"completed ({_attempt(event.attempt, event.duration)})")
+        case TaskRetryScheduled() if event.try_until is not None and event.try_until <= event.next_attempt_at:
+            attempt = _attempt(event.attempt, event.duration)
+            _log(
+                logging.WARNING,
+                event,
+                f"expires before its next retry ({attempt}): {event.failure.error_type}",
+            )
         case TaskRetryScheduled():
             wait, attempt = (
                 describe_duration(event.next_attempt_at - event.at),

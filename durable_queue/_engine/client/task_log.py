@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from durable_queue._core.failures import has_contents, traceback_of
 from durable_queue._engine.registry.registry import Registry
-from durable_queue.errors import STEPS_NOT_DECLARED
+from durable_queue.errors import STEPS_NOT_DECLARED, error_before_expiry
 from durable_queue.retry import ENDLESS, MANY_FAILURES, of_attempts
 from durable_queue.tasks import StoredTask, kind_of
 
@@ -107,6 +107,19 @@ class TaskLog:
             + remarks,
             extra={"task_id": task.id, "task_type": task.type},
         )
+
+    def task_cancelled(self, task: StoredTask) -> None:
+        """Log a task that has kept failing until its `try_until`. Any other cancel or expiry is no failure."""
+        if failure := error_before_expiry(task):
+            logger.log(
+                logging.DEBUG if self._is_repetition(task) else logging.WARNING,
+                "task %r of type %r has expired, after %s on attempt %d",
+                task.id,
+                task.type,
+                failure.error_type,
+                failure.attempt,
+                extra={"task_id": task.id, "task_type": task.type},
+            )
 
     def _is_repetition(self, task: StoredTask) -> bool:
         """Note a failure, and return whether the warning about an earlier one stands for it."""

@@ -132,7 +132,12 @@ def _event(kind: EventKind, task: StoredTask, duration: timedelta | None, now: d
             # A requeued task has one attempt less.
             attempt = task.attempts + is_requeued(task)
             return events.TaskRetryScheduled(
-                **about, attempt=attempt, failure=failure, next_attempt_at=due, duration=duration
+                **about,
+                attempt=attempt,
+                failure=failure,
+                next_attempt_at=due,
+                duration=duration,
+                try_until=task.try_until,
             )
         case "postponed":
             return events.TaskPostponed(**about, next_attempt_at=due, duration=duration)

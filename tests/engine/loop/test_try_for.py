@@ -334,9 +334,38 @@ async def test_explain_promises_no_retry_that_would_come_too_late(make_queue, cl
         f"would not be retried before 00:12:00 UTC, after RuntimeError on attempt 2. {limit}",
     )
     await advance(queue, clock, 4 * MINUTE)
-    assert (await told())[1].startswith(
-        "was cancelled at 00:10:00 UTC, because it had not succeeded in time."
+    short, sentence = await told()
+    assert short == "Expired"
+    assert sentence.startswith(
+        "was cancelled at 00:10:00 UTC, because it had not succeeded in time; its last error was RuntimeError."
     )
+
+
+@memory_only
+async def test_the_log_warns_only_of_a_task_that_has_failed_until_its_limit(make_queue, clock, caplog):
+    """S8.4."""
+    queue = make_queue(work=fail)
+    failing, held = await queue.enqueue_all([Work(1), Work(2)], **LATE)
+    await queue.hold(held)
+    await run_all(queue)
+
+    await advance(queue, clock, LIMIT)
+
+    assert await statuses(queue, [failing, held]) == ["cancelled", "cancelled"]
+    assert caplog.messages == [
+        f"task {failing!r} of type 'work' has expired, after RuntimeError on attempt 1"
+    ]
+
+
+@memory_only
+@pytest.mark.parametrize(("attempts", "count"), [(1, 1), (2, 0)])
+async def test_a_limit_without_retries_gets_one_warning_at_a_failure(make_queue, caplog, attempts, count):
+    queue = make_queue(work=fail)
+    await queue.enqueue_all([Work(1), Work(2)], retry_policy=tries(attempts), try_for=LIMIT)
+
+    await run_all(queue)
+
+    assert sum("give no retries" in message for message in caplog.messages) == count
 
 
 @memory_only
