@@ -13,6 +13,7 @@ from durable_queue._operator.holds import held_among, to_release
 from durable_queue._operator.reading import reading_transaction
 from durable_queue._operator.states import state_of
 from durable_queue._util.storage_faults import advice_on_fault
+from durable_queue.errors import DependencyCycleError, TaskStateError
 from durable_queue.explanations import Explanation, ExplanationReason, ReasonKind
 from durable_queue.queue import DurableQueue
 from durable_queue.tasks import StoredTask, TaskStatus
@@ -90,9 +91,8 @@ async def advise(queue: DurableQueue, task: StoredTask, explanation: Explanation
         return Advice(retry=retry, release=release, others=others, is_outdated=is_outdated)
     root = explanation.cause or explanation
     if root.stops_group and (failed := await queue.get_task(root.task_id)):
-        again = Remedy(Change("retry", causes=root.cause is not None and failed.children is None), (failed,))
         cancel = Remedy(Change("cancel"), (failed,))
-        return Advice(retry=None if root.is_passed else again, release=release, others=(cancel,))
+        return Advice(retry=await _retry_of_stop(queue, failed, root), release=release, others=(cancel,))
     obstacles = tuple(dict.fromkeys(filter(None, map(_advice_on, (*explanation.reasons, *root.reasons)))))
     is_damaged = explanation.cause is None and any(reason.task_ids for reason in explanation.reasons)
     is_delayed = any(reason.kind in (ReasonKind.RETRY, ReasonKind.POSTPONED) for reason in root.reasons)
@@ -140,6 +140,16 @@ async def _release_for(
         held.append(cause)
     holders = await to_release(queue, held)
     return Remedy(Change("release"), tuple(holders)) if holders else None
+
+
+async def _retry_of_stop(queue: DurableQueue, failed: StoredTask, explanation: Explanation) -> Remedy | None:
+    """Return the retry of the failed task that stops a group; None if the queue would refuse it."""
+    change = Change("retry", causes=explanation.cause is not None and failed.children is None)
+    try:
+        await change.make(queue.preview(), failed.id)
+    except DependencyCycleError, TaskStateError:
+        return None
+    return Remedy(change, (failed,))
 
 
 async def _retry_for(queue: DurableQueue, task: StoredTask, explanation: Explanation) -> Remedy | None:

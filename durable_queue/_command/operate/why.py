@@ -357,8 +357,10 @@ class _Examiner:
             await self._describe_repair(finding, advice)
             if explanation.would_pass:
                 finding.purpose, finding.is_for_tree = "To retry the first failed task of its group", False
-            elif explanation.stops_group:
+            elif explanation.stops_group and finding.command:
                 finding.purpose = finding.purpose or "To retry it"
+            elif explanation.stops_group:
+                await self._advise_on_stop(finding, attrs.evolve(advice, retry=None))
             return finding
         root = explanation.cause or explanation
         if root.stops_group and advice.others:
@@ -388,7 +390,7 @@ class _Examiner:
 
     async def _advise_on_stop(self, finding: _Finding, advice: Advice) -> None:
         """Advise the retry of the failed task that stops a group, or its cancel if it cannot be retried."""
-        remedy = advice.retry or advice.others[0]
+        remedy = advice.retry or next(one for one in advice.others if one.change.verb == "cancel")
         finding.is_stuck = True
         finding.purpose = f"To {remedy.change.verb} the failed task"
         finding.command = await self._command_for(remedy)

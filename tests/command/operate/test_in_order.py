@@ -110,10 +110,10 @@ def test_a_retry_of_one_type_outdates_no_failure_of_another(cli):
     assert states() == {"one": "pending", "two": "failed", "three": "failed", "four": "failed"}
 
 
-def store_stop(*, is_passed=False):
+def store_stop(*, is_passed=False, **of_bad):
     strict = {"group": "g", "in_order": True, "is_strict": True}
     behind = {"needs": ["bad"], "behind": frozenset({"id-bad"}), "tolerated": frozenset({"id-bad"})}
-    bad = task("bad", "failed", **strict)
+    bad = task("bad", "failed", **strict, **of_bad)
     between = [task("done", "completed", group="g", in_order=True)] if is_passed else []
     store(bad, *between, task("next", "waiting", **strict, **behind))
 
@@ -135,6 +135,16 @@ def test_why_names_the_failure_that_stops_a_group_and_the_ways_out(cli, asked):
 def test_why_advises_the_cancel_of_a_stop_that_was_passed(cli, asked):
     """S32.13."""
     store_stop(is_passed=True)
+
+    said = cli(f"why q.db {asked}")
+
+    assert (said.status, said.advice) == (1, "cancel q.db bad")
+
+
+@pytest.mark.parametrize("asked", ["", "bad", "next"])
+def test_why_advises_the_cancel_of_a_stop_whose_dependency_is_deleted(cli, asked):
+    """S32.13."""
+    store_stop(needs=["gone"], attempts=0)
 
     said = cli(f"why q.db {asked}")
 
