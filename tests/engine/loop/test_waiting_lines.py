@@ -348,8 +348,9 @@ async def test_large_payloads_do_not_wait_in_memory(make_queue):
 
 
 @memory_only
-async def test_a_part_that_is_not_due_any_more_lets_its_cleanup_start(make_queue, clock):
-    """S3.10, S4.10: the clock has gone back."""
+@pytest.mark.parametrize("setback", [SECOND, 3 * HOUR])
+async def test_a_part_that_is_not_due_any_more_lets_its_cleanup_start(make_queue, clock, setback):
+    """S3.10, S4.10: the clock has gone back. The queue notices a small step only at its next claim."""
     queue = make_queue(tasks=[broken, job, clean_up], work=succeed)
     queue.register(throttled, rate_limit=RateLimit(1, per=HOUR))
     await queue.enqueue(throttled.bind())
@@ -361,8 +362,8 @@ async def test_a_part_that_is_not_due_any_more_lets_its_cleanup_start(make_queue
     await run_all(queue)
     assert await statuses(queue, [cleanup]) == ["pending"]
 
-    clock.set(clock.now() - SECOND)
-    await queue.enqueue(Work())
+    clock.set(clock.now() - setback)
+    await (queue.enqueue(Work()) if setback == SECOND else queue.get_tasks())
     await queue.drain()
 
     assert await statuses(queue, [cleanup]) == ["completed"]
