@@ -78,7 +78,9 @@ class Resuming:
             return edits, true
         call = self._cache.call(function, done.arguments, self._files)
         is_up_to_date = done.value.returned in [one.value.returned for one in call.fitting()]
-        output.allow_warning(function, uncompared_pieces(function), is_needed=is_up_to_date)
+        # A call that ran without the cache is not compared with the entry of an earlier one.
+        is_compared = is_up_to_date and done.result is not None
+        output.allow_warning(function, uncompared_pieces(function), is_needed=is_compared)
         if done.result is None:
             return edits if function.cache is True else set(), true
         reasons = set() if is_up_to_date else call.reasons_against(done.result)

@@ -103,7 +103,7 @@ def test_the_law_holds_in_a_pool():
         ("_engine.caching.equal_calls.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
         ("script._edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
         (
-            "script._resuming.Resuming._harm",
+            "script._resuming.Resuming.harm",
             lambda *_: None,
             3,
             "a completed uncached call is repeated",
