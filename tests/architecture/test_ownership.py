@@ -114,6 +114,7 @@ def test_only_the_edges_of_the_library_know_about_earlier_releases():
         "encryption",
         "storage._boundary",
         "_operator.explained",
+        "events",
         "explanations",
         "_states",
         "outcomes",
