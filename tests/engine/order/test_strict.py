@@ -24,7 +24,8 @@ STRICT = {"group": "item", "in_order": "strict"}
 
 
 @pytest.fixture
-def idle_outbox(idle_outbox):
+def idle_outbox(idle_outbox, storage):
+    # pytest 8 does not see the `storage` behind an overridden fixture, and would refuse it as a parameter.
     idle_outbox.in_order = "strict"
     return idle_outbox
 
