@@ -126,21 +126,27 @@ class Turns:
         The future is cancelled when the sleeps are ended.
 
         Raises:
-            CancelledError: the queue's event loop is closed.
+            CancelledError: the sleeps have been ended, or the queue's event loop is closed.
         """
-        sleeping = self._sleep(span)
+
+        def clean_up(sleep: concurrent.futures.Future[None]) -> None:
+            del self._sleeps[sleep]
+            # A loop drops what it is given just before it closes. Python would warn that this was never awaited.
+            if strand.loop.is_closed():
+                sleeping.close()
+
         # The test goes on as soon as the loop sees this sleep. A later sleep or a crash must find it in `_sleeps`.
         with self._lock:
+            if self.is_over:
+                raise asyncio.CancelledError
+            sleeping = self._sleep(span)
             try:
                 sleep = asyncio.run_coroutine_threadsafe(sleeping, strand.loop)
             except RuntimeError:
                 sleeping.close()
                 raise asyncio.CancelledError from None
             self._sleeps[sleep] = threading.current_thread()
-        sleep.add_done_callback(self._sleeps.pop)
-        # Checked only now, because another thread may end the sleeps at any moment.
-        if self.is_over:
-            sleep.cancel()
+            sleep.add_done_callback(clean_up)
         return sleep
 
     async def _sleep(self, span: timedelta | None) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import threading
 import time
+from contextlib import ExitStack
 from contextvars import Context, copy_context
 from datetime import timedelta
 from types import ModuleType
@@ -188,6 +189,43 @@ async def test_the_end_of_the_block_frees_a_sleeping_thread():
     # This blocks the event loop, as a synchronous fixture does.
     assert is_free.wait(10)
     await queue.close()
+
+
+@pytest.mark.parametrize("is_block_over", [False, True])
+def test_a_sleep_that_begins_just_before_its_event_loop_closes_ends_without_a_warning(is_block_over, recwarn):
+    """S33.1: a stop can leave a thread behind, and that thread may sleep again at any moment."""
+    loop, variables, has_begun, ended = asyncio.new_event_loop(), [], threading.Event(), []
+
+    @task
+    async def share_variables() -> None:
+        variables.append(copy_context())
+
+    async def work():
+        async with DurableQueue(MemoryQueueStorage(), tasks=[share_variables]) as queue:
+            await queue.wait(await queue.enqueue(share_variables.bind()))
+
+    def sleep():
+        with pytest.raises(asyncio.CancelledError):
+            variables[0].run(clock.sleep, HOUR)
+        ended.append(True)
+        has_begun.set()
+
+    def post_and_tell(*arguments, post=loop.call_soon_threadsafe):
+        post(*arguments)
+        has_begun.set()
+
+    with ExitStack() as block:
+        clock = block.enter_context(simulate())
+        loop.run_until_complete(work())
+        if is_block_over:
+            block.close()
+        loop.call_soon_threadsafe = post_and_tell
+        (thread := threading.Thread(target=sleep, daemon=True)).start()
+        assert has_begun.wait(10)
+        loop.close()
+    thread.join(10)
+
+    assert (ended, [str(warning.message) for warning in recwarn]) == ([True], [])
 
 
 async def test_work_that_a_task_leaves_behind_sleeps_on_the_clock(seed):
