@@ -203,7 +203,7 @@ def capabilities_of(storage: Any) -> Capability:
     if isinstance(found, Capability):
         # Tests set `atomic` on an object to take the other path.
         if Capability.ATOMIC in found and vars(storage).get("atomic", True):
-            return found if Capability.CHILDREN in found else found & ~_ORDER
+            return found if Capability.CHILDREN | Capability.IN_ORDER in found else found & ~_ORDER
         # A class that hides a capability may be older than others that need it.
         return found & ~(Capability.ATOMIC | Capability.CACHE | _ORDER)
     is_misspelt = isinstance(found, Collection) and any(isinstance(one, Capability) for one in found)

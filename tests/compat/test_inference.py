@@ -116,6 +116,10 @@ class WithoutChildren(MemoryQueueStorage):
     capabilities = OF_MEMORY & ~Capability.CHILDREN
 
 
+class WithoutOrder(MemoryQueueStorage):
+    capabilities = OF_MEMORY & ~Capability.IN_ORDER
+
+
 class WithoutAtomic(MemoryQueueStorage):
     capabilities = OF_MEMORY & ~(Capability.ATOMIC | Capability.CHILDREN | Capability.STEPS)
 
@@ -125,6 +129,7 @@ class WithoutAtomic(MemoryQueueStorage):
     [
         OwnSearch,
         WithoutChildren,
+        WithoutOrder,
         WithoutAtomic,
         adapters.subclass(adapters.OverridesApply, MemoryQueueStorage),
     ],
