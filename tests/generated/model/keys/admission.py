@@ -118,12 +118,21 @@ def _will_do_the_work(step: Step, holder: StoredTask, node: Node, spawner: str |
         is_active,
         lambda task: [one for one in task.output_ids if not task.tolerates(one)],
     )
-    gives_up = any(one.cancel_requested or one.outlasts for one in (holder, *needed.values()))
+    gives_up = any(
+        one.cancel_requested or one.outlasts or _gets_no_attempt(one) for one in (holder, *needed.values())
+    )
     has_begun = any(
         one.status is TaskStatus.RUNNING or one.children or one.id in step.with_steps or not is_active(one)
         for one in tree.values()
     )
     return not (gives_up or spawner in tree or (has_begun and not node.deduplicate_running))
+
+
+def _gets_no_attempt(task: StoredTask) -> bool:
+    """S8.4: whether a task waits for a time at which it may no longer start."""
+    is_waiting = is_active(task) and task.status is not TaskStatus.RUNNING and task.children is None
+    times = task.next_attempt_at, task.try_until
+    return is_waiting and None not in times and task.next_attempt_at >= task.try_until
 
 
 def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) -> None:
