@@ -136,7 +136,7 @@ async def _passed_by_stop(tx: Transaction, members: list[StoredTask]) -> dict[st
     """Do what `passed_among` does for some strict tasks of one group, which may have stopped at a later one.
 
     That failed task has had its turn, and keeps it. Otherwise a retry of the group would first run the tasks that the
-    user has dismissed.
+    user has dismissed, or that have expired.
     """
     passed, failed = {}, None
     for task in members:
