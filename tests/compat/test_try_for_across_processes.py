@@ -25,7 +25,8 @@ def call(source_of, new_store):
 def test_one_process_sets_the_limit_and_the_others_keep_it(call, keys):
     """S8.2, S8.3, S8.4."""
     first = call("add", keys=keys)
-    assert call("work", "add", keys=keys) == first
+    assert call("add", keys=keys) == first
+    call("work", keys=keys)
 
     assert call("later", "work", "tasks", keys=keys) == [EXPIRED]
     assert call("add", keys=keys) != first
