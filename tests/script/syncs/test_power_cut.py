@@ -70,8 +70,8 @@ def repeated_after_each_cut(lines, way, key, capfd):
             file.unlink()
         entries_in(shutil.copytree(disk, ".", dirs_exist_ok=True))
         capfd.readouterr()
-        # A call with `rerun_interrupted=False` fails if the cut has interrupted it. That may be the next call too,
-        # because the timer can sync again between a claim and the first line of its function.
+        # A call with `rerun_interrupted=False` fails if the cut has interrupted it. The cut may also interrupt
+        # the next call, because the timer can sync between the claim and the first line of the function.
         last_and_next = names[max(len(before) - 1, 0) : len(before) + 1]
         with suppress(*[TaskFailedError] * ("once" in last_and_next)):
             assert program.work(way, names, key) == list(range(len(names)))
