@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.docs.api_contents import Page
@@ -139,3 +141,79 @@ def test_an_error_with_its_usual_cause_is_only_named(generate):
     source = SOURCE.replace("KeyError: there is none.", "TypeError: an argument has the wrong type.")
 
     assert "- `TypeError`\n" in generate(source).files["api/shop.md"]
+
+
+def test_a_class_variable_is_no_parameter(generate):
+    source = SOURCE.replace("class Shop:", "@attrs.frozen\nclass Shop:").replace(
+        "    name: str\n", "    name: str\n    owner: ClassVar[None] = None\n"
+    )
+
+    page = generate("import attrs\nfrom typing import ClassVar\n" + source).files["api/shop.md"]
+
+    assert "class Shop(name: str)\n" in page
+
+
+FACE = """
+lazy from shop._core.boxes import Box, Pair, pack
+
+__all__ = ["Box", "Pair", "pack"]
+"""
+
+BOXES = '''
+lazy from shop._core.types import Label, Maker, Tree
+
+_UNSET = sentinel("_UNSET")
+
+type Pair[T] = tuple[T, T]
+"""Two of a kind."""
+
+
+class Box[T: Label = str]:
+    """Holds things.
+
+    Args:
+        things: what it holds.
+    """
+
+    def __init__(self, things: Pair[T]) -> None: ...
+
+    def fill[**P](self, make: Maker[P, list[T]], label: Label = _UNSET) -> None:
+        """Fill the `Box`."""
+
+
+def pack(things: Tree) -> Box[int]:
+    """Make a `Box`."""
+'''
+
+TYPES = """
+lazy from collections.abc import Callable
+
+type Label = str | int
+type Maker[**Q, R] = Callable[Q, R]
+type Tree = Label | list[Tree]
+"""
+
+
+def test_a_module_may_only_list_generic_names_of_private_modules(tmp_path):
+    from tests.docs.api_pages import Reference, load  # noqa: PLC0415 - `make test` has no griffe
+
+    (tmp_path / "shop/_core").mkdir(parents=True)
+    for name, text in {
+        "__init__": FACE,
+        "_core/__init__": "",
+        "_core/boxes": BOXES,
+        "_core/types": TYPES,
+    }.items():
+        (tmp_path / f"shop/{name}.py").write_text(text, "utf-8")
+
+    reference = Reference(
+        load(tmp_path, ("shop",)), [Page("shop.md", "Shop", "Welcome.", {"shop": "Box Pair pack"})]
+    )
+
+    assert reference.faults == []
+    assert re.findall(r"```py\n(.*)\n", reference.files["api/shop.md"]) == [
+        "class Box[T: str | int = str](things: Pair[T])",
+        "def fill[**P](make: Callable[P, list[T]], label: str | int = UNSET) -> None",
+        "type Pair[T] = tuple[T, T]",
+        "def pack(things: str | int | list[Tree]) -> Box[int]",
+    ]
