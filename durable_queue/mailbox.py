@@ -8,36 +8,28 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from os import urandom
 from typing import Any
 
-from durable_queue._compat.adapters import answers as answers
-from durable_queue._compat.adapters import is_borrowing as is_borrowing
 from durable_queue._states import Consumer as Consumer
 from durable_queue._states import Outage as Outage
 from durable_queue._util.error_json import error_from_json
 from durable_queue._util.pause import Pause
 from durable_queue._util.storage_faults import describe_failed_write
-from durable_queue.capabilities import MAX_ARRIVALS, ExternalChanges
 from durable_queue.capabilities import Request as Request
 from durable_queue.clock import QueueClock, SystemQueueClock
 from durable_queue.errors import QueueInUseError, StorageError
 
 __all__ = [
     "ABANDONED_AFTER",
-    "MOST_ARRIVALS",
     "QUERY_TIMEOUT",
     "REQUEST_TIMEOUT",
     "SHORT_TIMEOUT",
     "Mailbox",
-    "News",
     "Request",
     "Stopwatch",
-    "answers",
-    "is_borrowing",
 ]
 
 REQUEST_TIMEOUT = 10.0
@@ -51,10 +43,6 @@ ABANDONED_AFTER = 30
 
 SHORT_TIMEOUT = 0.5
 """Seconds that an optional write waits for a lock."""
-
-# Earlier names.
-PATIENCE, BRIEFLY, MOST_ARRIVALS = REQUEST_TIMEOUT, SHORT_TIMEOUT, MAX_ARRIVALS
-News = ExternalChanges
 
 
 class Stopwatch:
@@ -82,8 +70,6 @@ class Mailbox(ABC):
     allows_questions = True
 
     def __init__(self) -> None:
-        # For earlier adapters, which have no listener. Bounded: behind a wrapper it may never be emptied.
-        self.news: deque[ExternalChanges] = deque(maxlen=64)
         self._callers = 0
 
     @abstractmethod

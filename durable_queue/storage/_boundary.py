@@ -1,10 +1,9 @@
 """The one place where the library meets an application's storage.
 
 A queue puts one `StorageBoundary` around its storage, outside any layer of encryption. The rules and the engine use
-only that wrapper, so they can be written for one kind of storage. The wrapper does four things:
+only that wrapper, so they can be written for one kind of storage. The wrapper does three things:
 
 - It reads the storage's capabilities once.
-- It translates calls for an adapter that was written for an earlier release.
 - It remembers which method has raised an error, so that the event about the failure can name the method.
 - It answers questions that a weak adapter cannot answer with one query, usually by reading page after page.
 
@@ -13,18 +12,15 @@ A weak adapter is one that has only the thirteen required methods, or lacks some
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from datetime import datetime
 from typing import Any, ParamSpec, TypeVar, cast
 
-from durable_queue._compat import adapters
 from durable_queue.errors import CorruptRecordError
 from durable_queue.mailbox import Mailbox
 from durable_queue.storage import (
     Capability,
     Change,
-    ExternalChanges,
     ForwardingStorage,
     KeysInUse,
     QueueStorage,
@@ -32,20 +28,18 @@ from durable_queue.storage import (
     TaskFilter,
     pages,
 )
+from durable_queue.storage._declarations import (
+    IGNORED_ALONE,
+    NEEDS,
+    capabilities_of,
+    check_needs,
+    check_overrides,
+)
 from durable_queue.storage._ordering import dependencies_first, is_eligible, order_key
 from durable_queue.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
-
-_NEEDS = {
-    Capability.STEPS: Capability.ATOMIC,
-    Capability.CHILDREN: Capability.ATOMIC,
-    Capability.REQUESTS: Capability.ATOMIC | Capability.SHARED,
-    Capability.CACHE: Capability.ATOMIC,
-    Capability.IN_ORDER: Capability.ATOMIC | Capability.CHILDREN,
-    Capability.STRICT_ORDER: Capability.ATOMIC | Capability.CHILDREN | Capability.IN_ORDER,
-}
 
 
 class StorageBoundary(ForwardingStorage):
@@ -62,26 +56,20 @@ class StorageBoundary(ForwardingStorage):
     _last_failure = (0, "")
 
     def __init__(self, inner: QueueStorage) -> None:
-        # The base class would refuse the readers of `around_lookups`, which are not whole storages.
+        # The base class would refuse the readers of `around_reader`, which are not whole storages.
         self.inner = inner
-        self.capabilities = capabilities = adapters.capabilities_of(inner)
+        self.capabilities = capabilities = capabilities_of(inner)
         self.is_atomic = Capability.ATOMIC in capabilities
         self.can_read_ahead = Capability.READ_AHEAD in capabilities
         self.keeps_children = self.is_atomic and Capability.CHILDREN in capabilities
         self.keeps_metadata = Capability.METADATA in capabilities
         self._may_have_markers = Capability.MARKERS in capabilities
         self._may_have_steps = Capability.STEPS in capabilities
-        self._is_earlier = isinstance(inner, QueueStorage) and adapters.is_earlier(inner)
 
     @classmethod
-    def around_lookups(cls, lookups: object, defaults: type) -> StorageBoundary:
-        """Return a boundary for the few reads that an enqueue makes inside the application's own transaction.
-
-        Args:
-            lookups: the adapter's reader.
-            defaults: the class that supplies the members which an earlier reader lacks.
-        """
-        boundary = cls(cast(QueueStorage, adapters.with_defaults(lookups, defaults)))
+    def around_reader(cls, reader: object) -> StorageBoundary:
+        """Return a boundary for the few reads that an enqueue makes inside the application's own transaction."""
+        boundary = cls(cast(QueueStorage, reader))
         # A reader does not declare `STEPS`. It only says `has_steps`.
         boundary.capabilities |= Capability.STEPS
         boundary._may_have_steps = True
@@ -102,6 +90,10 @@ class StorageBoundary(ForwardingStorage):
     def take_unreadable(self) -> Coroutine[Any, Any, list[CorruptRecordError]]:
         # The worker asks after every task, so this adds no coroutine to that of `forward`.
         return self.forward("take_unreadable", self.inner.take_unreadable)
+
+    def apply(self, changes: Sequence[Change]) -> Coroutine[Any, Any, None]:
+        # Every task is written several times, so this neither goes through `forward` nor adds a coroutine of its own.
+        return self.inner.apply(changes)
 
     def name_of_failed_read(self, error: Exception) -> str:
         """Return the name of the method that has just raised an error, or "read" if none has."""
@@ -125,10 +117,9 @@ class StorageBoundary(ForwardingStorage):
     def missing(self, needed: Capability) -> Capability:
         """Return what the adapter has yet to declare for some capabilities, including the ones that those need."""
         for capability in needed:
-            needed |= _NEEDS.get(capability, Capability.NONE)
-        # These are ignored while one that they need is missing, so the adapter may have declared them already.
-        if isinstance(declared := self.inner.capabilities, Capability):
-            needed &= ~(declared & (Capability.CACHE | Capability.IN_ORDER | Capability.STRICT_ORDER))
+            needed |= NEEDS.get(capability, Capability.NONE)
+        # The adapter may have declared some already, which are ignored so far.
+        needed &= ~(self.inner.capabilities & IGNORED_ALONE)
         return needed & ~self.capabilities
 
     def refusal(self, template: str, cause: Capability, also: Capability = Capability.NONE) -> str:
@@ -153,16 +144,6 @@ class StorageBoundary(ForwardingStorage):
         """Tell the storage whom to call about the consumer lock and about the writes of others."""
         self.inner.consumer_listener = listener
 
-    # Adapters for earlier releases
-
-    def apply(self, changes: Sequence[Change]) -> Coroutine[Any, Any, None]:
-        # Every task is written several times, so this neither goes through `forward` nor adds a coroutine of its own.
-        return adapters.apply(self.inner, changes) if self._is_earlier else self.inner.apply(changes)
-
-    def earlier_announcements(self) -> deque[ExternalChanges]:
-        """Return the list that an earlier adapter appends to instead of calling `StorageListener.announce`."""
-        return adapters.news_of(self.inner)
-
     # Weak adapters
 
     async def purge_entries(self, not_after: datetime, limit: int) -> int:
@@ -170,7 +151,7 @@ class StorageBoundary(ForwardingStorage):
 
     async def get_keys_in_use(self) -> KeysInUse:
         # The storage is asked again, because missing this capability would let a queue without keys start.
-        knows_keys = Capability.ENCRYPTION in adapters.capabilities_of(self.inner)
+        knows_keys = Capability.ENCRYPTION in capabilities_of(self.inner)
         return await super().get_keys_in_use() if knows_keys else KeysInUse()
 
     def order_updates(self, updates: dict[str, StoredTask]) -> Iterable[StoredTask]:
@@ -265,29 +246,20 @@ class StorageBoundary(ForwardingStorage):
 
 
 def check_storage(storage: QueueStorage) -> None:
-    """Raise TypeError unless the `capabilities` of a storage fit together."""
-    name = type(storage).__name__
-    declared = adapters.capabilities_of(storage)
-    if adapters.is_earlier(storage):
-        # An earlier release accepted it, so it has to be accepted now.
+    """Raise TypeError unless the `capabilities` of a storage, and of any that it wraps, fit it."""
+    if not isinstance(storage, ForwardingStorage):
+        check_overrides(storage)
+        check_needs(storage)
         return
-    if isinstance(storage, ForwardingStorage):
-        offered = adapters.capabilities_of(storage.inner)
-        if declared == offered:
-            check_storage(storage.inner)
-            return
-        if type(storage).changes_elsewhere is not ForwardingStorage.changes_elsewhere:
-            # That method is all there is to SHARED, so the wrapper can supply it.
-            offered |= Capability.SHARED
-        if lacking := declared & ~offered:
-            raise TypeError(
-                f"{name} declares {lacking}, which {type(storage.inner).__name__} lacks; declare less"
-            )
-    if unmet := [
-        f"{one} without {needs & ~declared}"
-        for one, needs in _NEEDS.items()
-        if one in declared and needs not in declared
-    ]:
-        raise TypeError(f"{name} declares {', and '.join(unmet)}; declare both or neither")
-    if (Capability.REQUESTS in declared) != (storage.consumer_mailbox is not None):
-        raise TypeError(f"{name} must have both Capability.REQUESTS and a consumer_mailbox, or neither")
+    declared, offered = capabilities_of(storage), capabilities_of(storage.inner)
+    if declared == offered:
+        check_storage(storage.inner)
+        return
+    if type(storage).changes_elsewhere is not ForwardingStorage.changes_elsewhere:
+        # That method is all there is to SHARED, so the wrapper can supply it.
+        offered |= Capability.SHARED
+    if lacking := declared & ~offered:
+        raise TypeError(
+            f"{type(storage).__name__} declares {lacking}, which {type(storage.inner).__name__} lacks; declare less"
+        )
+    check_needs(storage)

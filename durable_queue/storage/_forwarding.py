@@ -1,21 +1,20 @@
 """`ForwardingStorage`: the base class of storage wrappers."""
 
-import weakref
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import AbstractAsyncContextManager
 from datetime import datetime
-from functools import cached_property, partial
+from functools import cached_property
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import ParamSpec, Self, TypeVar
 
-from durable_queue._compat import adapters
 from durable_queue._states import Survey
 from durable_queue._util.json_text import JsonText
-from durable_queue.capabilities import CacheEntry, Capability
+from durable_queue.capabilities import CacheEntry, Capability, StorageListener
 from durable_queue.changes import Change
 from durable_queue.errors import STEPS_NOT_DECLARED, CorruptRecordError
 from durable_queue.mailbox import Mailbox
+from durable_queue.storage._declarations import capabilities_of
 from durable_queue.storage._interface import QueueStorage
 from durable_queue.storage._keys import KeysInUse
 from durable_queue.storage._values import KeyHeads, ReadyHead, Rewrite, StoredStep, TaskFilter
@@ -50,7 +49,7 @@ class ForwardingStorage(QueueStorage):
         if not isinstance(inner, QueueStorage):
             raise TypeError(f"{type(self).__name__} wraps a QueueStorage, not {type(inner).__name__}")
         self.inner = inner
-        self._inner_capabilities = adapters.capabilities_of(inner)
+        self._inner_capabilities = capabilities_of(inner)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.inner!r})"
@@ -97,42 +96,40 @@ class ForwardingStorage(QueueStorage):
 
     @property
     def identity(self) -> str | None:  # type: ignore[override]  # it is the inner storage's to set
-        return adapters.identity_of(self.inner)
+        return self.inner.identity
 
     @cached_property
     def consumer_mailbox(self) -> Mailbox | None:  # type: ignore[override]  # mypy takes it for read-only
-        return self.inner.consumer_mailbox if self._offers(Capability.REQUESTS) else None
+        return self.inner.consumer_mailbox if Capability.REQUESTS in self.capabilities else None
 
     @property
-    def consumed_by(self) -> weakref.ref[Any] | None:
-        return self.inner.consumed_by
+    def consumer_listener(self) -> StorageListener | None:
+        return self.inner.consumer_listener
 
-    @consumed_by.setter
-    def consumed_by(self, listener: weakref.ref[Any] | None) -> None:
-        self.inner.consumed_by = listener
+    @consumer_listener.setter
+    def consumer_listener(self, listener: StorageListener | None) -> None:
+        self.inner.consumer_listener = listener
 
     @property
     def has_markers(self) -> bool:
-        return self.inner.has_markers and self._offers(Capability.MARKERS)
+        return self.inner.has_markers and Capability.MARKERS in self.capabilities
 
     @property
     def has_steps(self) -> bool:
-        return self.inner.has_steps and self._offers(Capability.STEPS)
-
-    def _offers(self, capability: Capability) -> bool:
-        # Not through an inferred `capabilities`, which asks for the mailbox.
-        return capability in adapters.declared_by(self)
+        return self.inner.has_steps and Capability.STEPS in self.capabilities
 
     def _check_steps(self) -> None:
-        if not self._offers(Capability.STEPS):
+        if Capability.STEPS not in self.capabilities:
             raise NotImplementedError(STEPS_NOT_DECLARED)
 
     async def apply(self, changes: Sequence[Change]) -> None:
-        apply: Callable[[Sequence[Change]], Awaitable[None]] = partial(adapters.apply, self.inner)
-        return await self.forward("apply", apply, changes)
+        return await self.forward("apply", self.inner.apply, changes)
 
     async def borrow_consumer(self) -> None:
-        return await self.forward("borrow_consumer", partial(adapters.borrow_consumer, self.inner))
+        # Only a mailbox shows that a lock is borrowed. Without one, a storage need not have more than one way to lock.
+        has_mailbox = self.inner.consumer_mailbox is not None
+        lock = self.inner.borrow_consumer if has_mailbox else self.inner.acquire_consumer
+        return await self.forward("borrow_consumer", lock)
 
     async def save(self, task: StoredTask) -> None:
         await self.forward("save", self.inner.save, task)

@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime
+from typing import Any
 
-from durable_queue._compat.adapters import EarlierNames, declared_by, listener_in
 from durable_queue._states import Survey
 from durable_queue._util.json_text import JsonText
 from durable_queue.capabilities import CacheEntry, Capability, StorageListener
@@ -26,7 +26,7 @@ PAGE_SIZE = 100
 NO_STEPS = "this storage keeps no steps; use a built-in storage, or make the steps a chain of tasks"
 
 
-class QueueStorage(EarlierNames, ABC):
+class QueueStorage(ABC):
     """The base class of storage adapters.
 
     An adapter implements the thirteen abstract methods. The other reads have defaults that are built from those:
@@ -39,8 +39,7 @@ class QueueStorage(EarlierNames, ABC):
     Attributes:
         capabilities: what the queue may rely on; see `Capability`.
         identity: names the store: the same for every object that has it open, and for no other store. With None, a
-            Dask cluster keeps the results that a crash has orphaned a little longer. It counts only where
-            `capabilities` is declared too.
+            Dask cluster keeps the results that a crash has orphaned a little longer.
         consumer_mailbox: with `Capability.REQUESTS`, carries calls from other processes; without it they raise
             QueueInUseError.
     """
@@ -48,6 +47,15 @@ class QueueStorage(EarlierNames, ABC):
     capabilities: Capability = Capability.NONE
     identity: str | None = None
     consumer_mailbox: Mailbox | None = None
+    _weak_listener: weakref.ref[StorageListener] | None = None
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        reads = {"get_ready", "read_ahead", "read_past"}
+        nearest = next(base for base in cls.__mro__ if not reads.isdisjoint(vars(base)))
+        if "read_past" not in vars(nearest):
+            # An inherited `read_past` would bypass the reads that this class overrides. The default is made of them.
+            cls.read_past = QueueStorage.read_past  # type: ignore[method-assign]  # on purpose
 
     # The thirteen methods
 
@@ -174,7 +182,7 @@ class QueueStorage(EarlierNames, ABC):
                 await self.delete(task_id)
             raise
 
-    async def close(self) -> None:
+    async def close(self) -> None:  # noqa: B027 - optional
         """Close files and threads; closing twice is a no-op. Default: nothing to do."""
 
     # The consumer
@@ -199,11 +207,11 @@ class QueueStorage(EarlierNames, ABC):
 
         It is held weakly, so that a queue that is dropped without a stop does not live on in its storage.
         """
-        return listener_in(self.consumed_by)
+        return None if self._weak_listener is None else self._weak_listener()
 
     @consumer_listener.setter
     def consumer_listener(self, listener: StorageListener | None) -> None:
-        self.consumed_by = None if listener is None else weakref.ref(listener)
+        self._weak_listener = None if listener is None else weakref.ref(listener)
 
     def notify_lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool] | None:
         """Tell the consuming queue, if any, that it has lost the consumer lock, and drop it as the listener.
@@ -558,7 +566,7 @@ class QueueStorage(EarlierNames, ABC):
         An override saves that read. It must be true once a marker was committed before the last write through this
         object.
         """
-        return Capability.MARKERS in declared_by(self)
+        return Capability.MARKERS in self.capabilities
 
     async def get_markers(self, tasks: Collection[StoredTask]) -> dict[str, JsonText | None]:  # noqa: ARG002
         """Return, by id, those of these tasks whose effect is marked as done, with the result. Default: none.
@@ -572,7 +580,7 @@ class QueueStorage(EarlierNames, ABC):
     @property
     def has_steps(self) -> bool:
         """Whether any step may be stored. Default: always, with the capability; an override saves reads."""
-        return Capability.STEPS in declared_by(self)
+        return Capability.STEPS in self.capabilities
 
     async def get_step_names(self, task: StoredTask) -> list[str]:
         """Return the names of the steps of a task, in the order in which they were stored."""

@@ -4,15 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue.storage import ForwardingStorage
 from tests.compat.releases import COMMITS, THIS_RELEASE
 from tests.helpers.earlier_releases import packages_of
-
-
-@pytest.fixture(params=["bare", "forwarded"])
-def wrap(request):
-    """Leaves a storage as it is, or puts it into a `ForwardingStorage`."""
-    return ForwardingStorage if request.param == "forwarded" else lambda storage: storage
 
 
 @pytest.fixture(scope="session")

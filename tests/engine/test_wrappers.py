@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from contract_tests import make_task
 from durable_queue import (
     BlockingQueue,
     Capability,
@@ -20,13 +21,13 @@ from durable_queue import (
     TaskEnqueued,
     TaskStatus,
 )
-from durable_queue.storage import ExternalChanges
+from durable_queue.storage import ExternalChanges, TaskFilter
 from durable_queue.testing import FlakyStorage, collect_events
 from durable_queue_sqlite import SqliteEnqueuer, SqliteQueueStorage
 from tests.engine.common import SECOND, memory_only, run_all, settle
 from tests.engine.handlers import fail, succeed
 from tests.engine.two_programs import POLL
-from tests.helpers.support import Work
+from tests.helpers.support import ThirteenMethodStorage, Work
 from tests.helpers.waiting import eventually
 
 
@@ -244,6 +245,51 @@ async def test_an_enqueuer_refuses_another_file_behind_a_wrapper(tmp_path):
 def test_capabilities_that_do_not_fit_together_are_refused(storage, message):
     with pytest.raises(TypeError, match=message):
         DurableQueue(storage)
+
+
+@pytest.mark.parametrize(
+    ("base", "method", "capability"),
+    [
+        (ThirteenMethodStorage, "changes_elsewhere", "SHARED"),
+        (ThirteenMethodStorage, "get_markers", "MARKERS"),
+        (MemoryQueueStorage, "changes_elsewhere", "SHARED"),
+        (MemoryQueueStorage, "get_ready", "READ_AHEAD"),
+    ],
+)
+def test_a_method_that_the_queue_would_ignore_needs_a_declaration(base, method, capability):
+    """C16.6."""
+    overriding = type("Mine", (base,), {method: getattr(base, method)})
+
+    for storage in overriding(), FlakyStorage(overriding()):
+        with pytest.raises(
+            TypeError, match=rf"Mine overrides {method}.*{capability}.*set Mine\.capabilities"
+        ):
+            DurableQueue(storage)
+    DurableQueue(declaring(overriding, Capability.NONE))
+
+
+@pytest.mark.parametrize(
+    "hidden",
+    [Capability.IN_ORDER, Capability.CHILDREN, Capability.ATOMIC | Capability.CHILDREN | Capability.STEPS],
+)
+async def test_the_order_is_ignored_without_what_it_needs(hidden):
+    """C16.1."""
+    storage = declaring(MemoryQueueStorage, MemoryQueueStorage.capabilities & ~hidden)
+    queue = DurableQueue(storage)
+    queue.register(Work)
+    await queue.enqueue(Work(), group="item")
+
+    assert not ForwardingStorage(storage).capabilities & (Capability.IN_ORDER | Capability.STRICT_ORDER)
+    with pytest.raises(NotImplementedError, match="in_order"):
+        await queue.enqueue(Work(), group="item", in_order=True)
+
+
+async def test_a_subclass_of_memory_lists_a_group_with_its_own_method():
+    class Archived(MemoryQueueStorage):
+        async def get_by_group(self, group, *, status=None):
+            return [make_task(group=group)]
+
+    assert await Archived().get_matching(TaskFilter(group="old"), limit=1) == [make_task(group="old")]
 
 
 @memory_only

@@ -40,7 +40,7 @@ def test_every_method_of_a_storage_is_known():
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("operation", sorted(OPERATIONS))
+@pytest.mark.parametrize("operation", sorted(OPERATIONS - {"forget_steps"}))
 async def test_every_method_is_passed_on_once_and_counted(operation):
     """S10.1: each method goes to the method of the same name, as it was called, and only there."""
     methods = {name: AsyncMock(return_value=f"answer of {name}") for name in OPERATIONS}
@@ -67,7 +67,6 @@ async def test_reading_ahead_goes_by_the_name_of_the_read_that_it_replaces(stora
     """S10.1: `read_ahead` is passed on where the inner storage has it, and counted and failed as `get_ready`."""
     await inner.save(record())
 
-    assert (storage.reads_ahead, FlakyStorage(ThirteenMethodStorage()).reads_ahead) == (True, False)
     assert await storage.read_ahead(FAKE_START, 3) == await inner.read_ahead(FAKE_START, 3)
     assert storage.calls == {"get_ready": 1}
     storage.fail("get_ready")
@@ -79,15 +78,16 @@ async def test_reading_ahead_goes_by_the_name_of_the_read_that_it_replaces(stora
 
 def test_it_is_atomic_when_the_inner_storage_is():
     """S4.7: whether a step is one write is for the inner storage to say."""
-    assert FlakyStorage(MemoryQueueStorage()).atomic is True
-    assert FlakyStorage(ThirteenMethodStorage()).atomic is False
-    assert QueueStorage.atomic is False
+    assert Capability.ATOMIC in FlakyStorage(MemoryQueueStorage()).capabilities
+    assert Capability.ATOMIC not in FlakyStorage(ThirteenMethodStorage()).capabilities
 
 
 def test_a_queue_looks_for_foreign_writes_only_where_the_inner_storage_can():
     """S7.9: wrapping a storage does not make the queue ask it for the writes of others."""
 
     class Shared(MemoryQueueStorage):
+        capabilities = MemoryQueueStorage.capabilities | Capability.SHARED
+
         async def changes_elsewhere(self):
             return ["x"]
 
@@ -248,6 +248,8 @@ async def test_a_subclass_wraps_a_storage_that_others_write_to():
         pass
 
     class Shared(MemoryQueueStorage):
+        capabilities = MemoryQueueStorage.capabilities | Capability.SHARED
+
         async def changes_elsewhere(self):
             return ["a"]
 

@@ -8,14 +8,12 @@ from collections.abc import Callable
 from durable_queue._engine.events.notifier import Notifier
 from durable_queue._engine.run_status import RunStatus
 from durable_queue.capabilities import ExternalChanges
-from durable_queue.storage._boundary import StorageBoundary
 
 
 class Arrivals:
     """Keeps the announcements of new tasks and requests until they can be published.
 
     Args:
-        storage: makes the announcements.
         notifier: publishes an event for each new task.
         status: says whether the queue is started.
         on_requests: called when other programs have stored requests.
@@ -23,14 +21,12 @@ class Arrivals:
 
     def __init__(
         self,
-        storage: StorageBoundary,
         notifier: Notifier,
         *,
         status: RunStatus,
         on_requests: Callable[[], None],
     ) -> None:
         self._announced: deque[ExternalChanges] = deque()
-        self._from_earlier_adapter = storage.earlier_announcements()
         self._notifier = notifier
         self._status = status
         self._on_requests = on_requests
@@ -38,9 +34,8 @@ class Arrivals:
     @property
     def has_requests(self) -> bool:
         """Whether requests were announced that `publish` has not passed on."""
-        # Copies, because another thread may add to them.
-        waiting = (*self._announced.copy(), *self._from_earlier_adapter.copy())
-        return any(changes.has_requests for changes in waiting)
+        # A copy, because another thread may add to it.
+        return any(changes.has_requests for changes in self._announced.copy())
 
     def add(self, changes: ExternalChanges) -> None:
         """Keep an announcement; safe to call from any thread."""
@@ -49,12 +44,11 @@ class Arrivals:
     def clear(self) -> None:
         """Forget what was announced under an earlier lock."""
         self._announced.clear()
-        self._from_earlier_adapter.clear()
 
     def publish(self) -> None:
         """Publish the new tasks and have the requests taken, if the queue is started."""
-        while (waiting := self._announced or self._from_earlier_adapter) and self._status.is_started:
-            changes = waiting.popleft()
+        while self._announced and self._status.is_started:
+            changes = self._announced.popleft()
             if subscribers := self._notifier.subscribers:
                 subscribers.announce(changes)
             if changes.has_requests:

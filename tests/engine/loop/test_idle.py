@@ -2,7 +2,7 @@
 
 import pytest
 
-from durable_queue import CorruptRecordError, MemoryQueueStorage, TaskStatus
+from durable_queue import Capability, CorruptRecordError, MemoryQueueStorage, TaskStatus
 from durable_queue.testing import FlakyStorage
 from tests.engine.common import DAY, HOUR, SECOND, assert_task, in_process, memory_only, settle, started
 from tests.engine.fault_support import RefusingMemory, starts_of
@@ -22,6 +22,7 @@ async def calls_during(flaky, clock, steps, step):
 class Unreadable(MemoryQueueStorage):
     """A storage with one due record that it cannot read: queries leave it out, its time is still there."""
 
+    capabilities = MemoryQueueStorage.capabilities & ~Capability.READ_AHEAD
     bad: str | None = None
 
     async def get_ready(self, now, limit, **options):

@@ -47,7 +47,6 @@ class CountsRecords(ForwardingStorage):
     """Counts the records that the queue reads, and its writes."""
 
     records = writes = 0
-    read_past = ForwardingStorage.read_past
 
     async def forward(self, name, method, /, *args, **options):
         answer = await method(*args, **options)
@@ -232,24 +231,6 @@ async def test_an_override_of_read_ahead_is_not_bypassed(make_queue, storage, ba
 
     assert behind in seen
     assert await statuses(queue, [behind]) == ["completed"]
-
-
-@memory_only
-async def test_an_override_of_forward_sees_only_the_reads_that_it_knows(make_queue, storage):
-    """C5.18."""
-    names = set()
-
-    class Watching(ForwardingStorage):
-        async def forward(self, name, method, /, *args, **options):
-            names.add(name)
-            return await method(*args, **options)
-
-    queue = make_queue(storage=Watching(storage), tasks=[broken, throttled, job, clean_up], work=succeed)
-    await queue.start()
-    await add_cleanups(queue, ["a", "b"])
-    await queue.wait(await queue.enqueue(Work()))
-
-    assert names & {"read_ahead", "read_past"} == {"read_ahead"}
 
 
 @memory_only

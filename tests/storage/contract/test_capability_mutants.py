@@ -85,12 +85,6 @@ class HasUndeclaredSteps(ForwardingStorage):
     has_steps = True
 
 
-@fails("test_what_is_not_declared_is_not_offered")
-class IsAtomicOnlyByTheEarlierFlag(ForwardingStorage):
-    capabilities = Capability.SHARED
-    atomic = True
-
-
 @fails("test_capabilities_do_not_change")
 class LosesCapabilitiesWithTheLock(ForwardingStorage):
     async def acquire_consumer(self):

@@ -9,7 +9,7 @@ import pytest
 
 from contract_tests import MatchingArea, QueueStorageContract, make_task
 from contract_tests._base import T0
-from durable_queue import MemoryQueueStorage, Save, ScheduleRule, StoredTask, TaskFailure
+from durable_queue import Capability, MemoryQueueStorage, Save, ScheduleRule, StoredTask, TaskFailure
 
 PARKED = TaskFailure(error="", error_type="TaskParkedError", failed_at=T0)
 HOURLY = ScheduleRule(name="hourly", every=timedelta(hours=1))
@@ -55,6 +55,8 @@ class DropsInUpdates(MemoryQueueStorage):
 
 
 class DropsAlways(DropsInUpdates):
+    capabilities = MemoryQueueStorage.capabilities & ~Capability.STEPS
+
     async def save(self, task):
         await super().save(attrs.evolve(task, started_at=None, name=None))
 

@@ -1,12 +1,35 @@
-"""An enqueuer whose `Lookups` have no base class keeps working."""
+"""An enqueuer may use `Lookups` that have no base class."""
 
 import attrs
 import pytest
 
 from durable_queue import MemoryQueueStorage, TaskStatus
 from durable_queue.submission import Submitter, TransactionReader
-from tests.compat.adapters import Lookups, LookupsWithDependents
 from tests.helpers.support import Work
+
+
+class Lookups:
+    """The four reads of `submission.Lookups`, without a base class."""
+
+    def __init__(self, tasks):
+        self.tasks = {task.id: task for task in tasks}
+
+    async def get(self, task_id):
+        return self.tasks.get(task_id)
+
+    async def get_many(self, ids):
+        return {task_id: self.tasks[task_id] for task_id in ids if task_id in self.tasks}
+
+    async def get_max_sequence(self):
+        return max((task.sequence for task in self.tasks.values()), default=0)
+
+    async def find_active_by_deduplication_key(self, key):
+        return next((task for task in self.tasks.values() if task.deduplication_key == key), None)
+
+
+class LookupsWithDependents(Lookups):
+    async def get_waiting_dependents_of(self, ids):
+        return [task for task in self.tasks.values() if set(ids) & set(task.depends_on)]
 
 
 def enqueue(lookups, **options):
