@@ -6,10 +6,12 @@ No error message here quotes that text, because it may contain a key.
 from __future__ import annotations
 
 import base64
-import codecs
+import io
 import logging
 import re
 from collections.abc import Iterator
+
+from durable_queue._util.decoding import decode_text
 
 logger = logging.getLogger("durable_queue")
 
@@ -20,18 +22,11 @@ KEY_BYTES = 32
 _KEY = re.compile(r"[A-Za-z0-9_+/-]{43}=?")
 _SETTINGS = re.compile(rb"(?:[A-Z][A-Z0-9_]*=[ -~]*(?:\r?\n|\Z))+")
 _BETWEEN_KEYS = re.compile(
-    rf"""\#.* | (?:export\s+)?{VARIABLE}\s*= | [\s,;\[\]]
+    r"""\#.* | [\s,;\[\]]
     | ["'`\u2018-\u201e]                 # quotation marks, also those of a word processor
     | [\u200b-\u200f\u2060\ufeff\x1a]    # invisible marks
     """,
     re.VERBOSE,
-)
-# A key ends in "=" too. A value in quotation marks or brackets may have several lines.
-_ASSIGNMENT = re.compile(
-    rf"""^[^\S\n]* (?:export[^\S\n]+)? (?!{_KEY.pattern}(?!\w)) (?P<name>[A-Za-z_][\w.-]*) [^\S\n]*=[^\S\n]*
-    (?P<value> (?: "(?:[^"\\]|\\[\s\S])*" | '[^']*' | \[[^]]*\] ) (?=[^\S\n]*(?:\#|$)) | .* )
-    """,
-    re.VERBOSE | re.MULTILINE,
 )
 
 
@@ -44,6 +39,7 @@ def read_keys(given: str | bytes, first_number: int = 1) -> list[bytes]:
 
     Raises:
         ValueError: it holds something that is no key.
+        ImportError: it is a ``.env`` file, and python-dotenv is missing.
     """
     if isinstance(given, bytes) and len(given) == KEY_BYTES:
         # Not refused, because a queue may be encrypted with these bytes already.
@@ -54,12 +50,14 @@ def read_keys(given: str | bytes, first_number: int = 1) -> list[bytes]:
         return [given]
     text = "\n".join((_decoded(given) if isinstance(given, bytes) else given).splitlines())
     keys: list[bytes] = []
-    for line, word in _words(_without_other_variables(text.lstrip("\ufeff"))):
+    from_dotenv = _value_in_dotenv(text)
+    for line, word in _words(text if from_dotenv is None else from_dotenv):
         if not _KEY.fullmatch(word):
-            place = f" (line {line})" if "\n" in text else ""
+            place = f" (line {line})" if from_dotenv is None and "\n" in text else ""
             raise ValueError(
                 f"key {first_number + len(keys)} is not 44 characters of base64{place}; give the whole text that "
-                "durable_queue.encryption.new_key() has returned, not a password"
+                f"durable_queue.encryption.new_key() has returned or a .env file that sets {VARIABLE}, "
+                "not a password"
             )
         # A key may be in either alphabet, and `urlsafe_b64decode` warns that it will discard "+" and "/".
         keys.append(base64.b64decode(word.replace("-", "+").replace("_", "/").rstrip("=") + "="))
@@ -67,41 +65,34 @@ def read_keys(given: str | bytes, first_number: int = 1) -> list[bytes]:
 
 
 def _decoded(data: bytes) -> str:
-    # Windows PowerShell writes UTF-16 when output is redirected.
-    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return data.decode("utf-16", "replace")
-    data = data.removeprefix(codecs.BOM_UTF8)
     try:
-        return data.decode()
+        return decode_text(data)
     except UnicodeDecodeError:
-        # Keys are ASCII, so it does not matter which code page the comments have.
-        return data.decode("cp1252", "replace")
+        raise ValueError(
+            f"its encoding is not UTF-8 or UTF-16, and it is not the {KEY_BYTES} bytes of one key; save it as UTF-8"
+        ) from None
 
 
-def _without_other_variables(text: str) -> str:
-    """Return of a ``.env`` file only the value of `VARIABLE`, on the line where it stood; any other text whole."""
-    assignments = list(_ASSIGNMENT.finditer(text))
-    own = [one for one in assignments if one["name"] == VARIABLE]
-    if not own:
-        # Without a value it may be a key that has lost its beginning.
-        if other := next((one for one in assignments if one["value"].strip("= ")), None):
-            raise ValueError(f"line {_line_of(other)} sets another variable, and no line sets {VARIABLE}")
-        return text
-    if own == assignments:
-        return text
-    first = own[0]
-    for later in own[1:]:
-        # Other programs read this file too. A shell takes the last, and a list of keys begins with the newest.
-        if later["value"] != first["value"]:
-            raise ValueError(
-                f"lines {_line_of(first)} and {_line_of(later)} both set {VARIABLE}; keep one, with all keys, "
-                "newest first"
-            )
-    return "\n" * (_line_of(first) - 1) + first["value"]
-
-
-def _line_of(assignment: re.Match[str]) -> int:
-    return assignment.string.count("\n", 0, assignment.start()) + 1
+def _value_in_dotenv(text: str) -> str | None:
+    """Return the value that a ``.env`` file gives to `VARIABLE`, or None if the text does not set it."""
+    if VARIABLE not in text:
+        return None
+    try:
+        from dotenv.parser import parse_stream  # noqa: PLC0415 - an extra
+    except ImportError as error:
+        raise ImportError(
+            "a .env file needs the package python-dotenv; in this environment, run: "
+            'pip install "durable-queue[encryption]"'
+        ) from error
+    # Unlike `dotenv_values`, the parser shows every assignment, and it expands no ${NAME}.
+    entries = list(parse_stream(io.StringIO(text.lstrip("\ufeff"))))
+    values = {entry.value or "" for entry in entries if entry.key == VARIABLE}
+    if not values:
+        return None
+    # Otherwise a key would be dropped in silence, and it may be the newest.
+    if len(values) > 1 or any(_KEY.fullmatch(entry.original.string.strip()) for entry in entries):
+        raise ValueError(f"it has keys in several places; set {VARIABLE} once, with all keys, newest first")
+    return values.pop()
 
 
 def _words(text: str) -> Iterator[tuple[int, str]]:

@@ -42,7 +42,7 @@ def test_a_new_key_is_random_and_taken_in_the_forms_that_people_keep_it_in():
         f'"{NEW},{OLD}"',
         f"\u201c{NEW}\u201d,\u00a0{OLD}\u200b",
         f"{NEW},{OLD},",
-        f"DURABLE_QUEUE_KEY={NEW},\n{OLD}",
+        f"DURABLE_QUEUE_KEY={NEW},{OLD}",
     ],
     ids=["mark", "quotes", "pasted", "comma", "name"],
 )
@@ -58,9 +58,8 @@ def test_a_variable_is_read_whole_or_split_at_its_commas(text):
         f"set -a\r\nOLD_DURABLE_QUEUE_KEY={OTHER}\r\nexport DURABLE_QUEUE_KEY = '{NEW} {OLD}' # since May\r\n",
         f'# DURABLE_QUEUE_KEY={OTHER}\nDURABLE_QUEUE_KEY="{NEW},\n{OLD}"\nEMPTY=\n',
         f'NOTE="say \\"\nDURABLE_QUEUE_KEY={OTHER}\n"\nDURABLE_QUEUE_KEY={NEW},{OLD}',
-        f'UNCLOSED="a\nDURABLE_QUEUE_KEY="{NEW},{OLD}"',
     ],
-    ids=["plain", "script", "two lines", "inside a value", "unclosed"],
+    ids=["plain", "script", "two lines", "inside a value"],
 )
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_of_a_dotenv_file_only_the_variable_is_read(text, encoding):
@@ -68,10 +67,20 @@ def test_of_a_dotenv_file_only_the_variable_is_read(text, encoding):
     assert Keys([text.encode(encoding)]).ids == both.ids
 
 
-@pytest.mark.parametrize("start", ["DURABLE_QUEUE_KEY=", "export DURABLE_QUEUE_KEY="])
-def test_each_line_of_a_key_file_may_begin_with_the_name_of_the_variable(start):
+def test_a_dotenv_file_is_not_expanded(monkeypatch):
     """S27.1."""
-    assert Keys([f"{start}{NEW}\n# before March\n{start}{OLD}\n".encode()]).ids == both.ids
+    monkeypatch.setenv("OTHER", OTHER)
+
+    with pytest.raises(ValueError, match="key 1 is not 44 characters"):
+        Keys(["DURABLE_QUEUE_KEY=${OTHER}"])
+
+
+def test_only_a_dotenv_file_needs_its_library(monkeypatch):
+    monkeypatch.setitem(sys.modules, "dotenv.parser", None)
+
+    assert Keys([f"{NEW}\n{OLD}"]).ids == both.ids
+    with pytest.raises(ImportError, match="needs the package python-dotenv"):
+        Keys([f"DURABLE_QUEUE_KEY={NEW}"])
 
 
 @pytest.mark.parametrize(
@@ -85,9 +94,11 @@ def test_each_line_of_a_key_file_may_begin_with_the_name_of_the_variable(start):
         ([OLD[:-3]], ValueError, "key 1 is not 44 characters"),
         ([NEW, OLD[3:]], ValueError, "key 2 is not 44 characters"),
         (["", OLD], ValueError, "key 1 is empty"),
-        ([f"A=1\n\nDURABLE_QUEUE_KEY={OLD},$horse"], ValueError, r"key 2 is not .* \(line 3\)"),
-        ([f"# keys\nhorse={OLD}"], ValueError, "line 2 sets another variable, and no line sets DURABLE"),
-        ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}\nA=1"], ValueError, "lines 1 and 2 both set"),
+        ([f"A=1\n\nDURABLE_QUEUE_KEY={OLD},$horse"], ValueError, "key 2 is not 44 characters"),
+        ([f"# keys\nhorse={OLD}"], ValueError, r"\(line 2\); .* a .env file that sets DURABLE_QUEUE_KEY"),
+        ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}"], ValueError, "set DURABLE_QUEUE_KEY once"),
+        ([f"{NEW}\nDURABLE_QUEUE_KEY={OLD}"], ValueError, "set DURABLE_QUEUE_KEY once"),
+        ([f"# Schlüssel\n{OLD}".encode("cp1252")], ValueError, "its encoding is not UTF-8 or UTF-16"),
     ],
 )
 def test_what_is_no_key_is_refused_without_being_repeated(keys, error, message):

@@ -205,11 +205,11 @@ def test_the_file_goes_before_the_variable_and_stays_in_advice(cli, encrypted, m
     [
         f"\ufeff{NEW}\r\n\r\n{OLD} \r\n".encode(),
         f"{OLD}\r\n".encode("utf-16"),
-        f"# Schlüssel\r{OLD}  # until May\r".encode("cp1252"),
+        f"# Schlüssel\r{OLD}  # until May\r".encode(),
         f'export DURABLE_QUEUE_KEY="{NEW}, {OLD}"\n'.encode(),
         f'["{NEW}", "{OLD}"]'.encode(),
         f"DEBUG=1\nDURABLE_QUEUE_KEY={OLD}\nSECRET_KEY={OTHER}\n".encode(),
-        f"{OLD}\u00a0".encode("cp1252"),
+        f"{OLD}\u00a0".encode(),
     ],
     ids=["notepad", "powershell", "comments", "variable", "list", "dotenv", "no-break space"],
 )
