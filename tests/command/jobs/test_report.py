@@ -13,7 +13,6 @@ from durable_queue._command.jobs.printer import Line
 from durable_queue._command.jobs.report import Report
 from durable_queue._command.terminal import Terminal
 from durable_queue._operator.display import describe_duration
-from tests.helpers.platforms import IS_WINDOWS
 
 AT = datetime(2024, 2, 29, 7, 5, 9).astimezone()
 
@@ -155,7 +154,7 @@ def test_a_mark_stands_on_its_own_line(tmp_path):
         (b"", []),
         (b"1\n2\n3", ["2", "3"]),
         (b"--- a/file\r\n10%\r99%\n\n", ["--- a/file", "99%"]),
-        (b"\x1b[31mred\x1b[0m \x94\n", [b"red \x94".decode("oem") if IS_WINDOWS else "red \ufffd"]),
+        (b"\x1b[31mred\x1b[0m \x94\n", ["red \ufffd"]),
     ],
 )
 @pytest.mark.parametrize("length", [1, 100_000])

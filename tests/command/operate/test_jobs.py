@@ -7,7 +7,6 @@ import pytest
 
 from durable_queue._command.operate import log
 from tests.command.operate.support import execute, states, store, task
-from tests.helpers.platforms import IS_WINDOWS
 
 pytestmark = pytest.mark.medium
 
@@ -76,7 +75,7 @@ def test_parts_of_a_log(cli, path, end):
 
 def test_a_log_is_text_unless_raw(cli, path):
     path.write_bytes(b"\x1b[31mred\x1b[0m\t\x1b[2J\r\n\x94")
-    odd = b"\x94".decode("oem") if IS_WINDOWS else "\\x94"
+    odd = "\\x94"
     assert cli("log q.db up").lines == ["red\t\\x1b[2J", odd]
     assert cli("log q.db up --raw").out.startswith("\x1b[31mred")
     assert cli("log q.db up --json").objects[1] == {"line": odd}
