@@ -1,6 +1,5 @@
 """One attempt of a job: its shell, its output, and the reasons that it gives."""
 
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -74,39 +73,3 @@ async def test_ended_background_processes_are_reported(attempt, count, told):
 @pytest.mark.parametrize("text", [job(run="true & wait"), job(run="sleep 60 & wait", timeout=0.05)])
 async def test_awaited_processes_are_not_reported(attempt, text):
     assert (await attempt(text)).said == []
-
-
-@needs_sh
-@pytest.mark.parametrize(
-    ("content", "run", "reason"),
-    [
-        ("#!/bin/sh\r\n", ["./s.sh"], "cannot start './s.sh': it has Windows line ends"),
-        ("#!/bin/sh\r\n", "./s.sh>out", "'./s.sh' has Windows line ends"),
-        ("#!/usr/bin/env sh\r\n", ["./s.sh"], "'./s.sh' has Windows line ends"),
-        ("true\r\n", "sh s.sh", "'s.sh' has Windows line ends"),
-        ("\ufeff#!/bin/sh\n", ["./s.sh"], "byte order mark"),
-        ("#!/moved/bin/python -u\n", ["./s.sh"], "the interpreter '/moved/bin/python'"),
-        ("true\n", ["./s.sh"], "a first line such as #!/bin/sh"),
-        ("", ["s.sh"], "write './s.sh'"),
-        ("", ["./s.sh --all"], "neither split nor expanded"),
-        ("", ["./jobs.toml"], "chmod +x"),
-    ],
-)
-async def test_why_a_script_does_not_start(attempt, tmp_path, content, run, reason):
-    (tmp_path / "s.sh").write_bytes(content.encode())
-    (tmp_path / "s.sh").chmod(0o755)
-
-    assert reason in (await attempt(job(run=run))).error
-
-
-@needs_sh
-@pytest.mark.parametrize(
-    ("content", "status"),
-    [("#!/bin/sh\nexit 127\n", 127), (f"#!{sys.executable} -Xa\r\nexit(1)\r\n", 1)],
-    ids=["sh", "python"],
-)
-async def test_a_script_that_started_gets_no_diagnosis(attempt, tmp_path, content, status):
-    (tmp_path / "s").write_bytes(content.encode())
-    (tmp_path / "s").chmod(0o755)
-
-    assert (await attempt(job(run="./s"))).error == f"exit status {status}"

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import errno
 import os
 import signal
 import sys
@@ -17,7 +16,6 @@ from durable_queue._command.jobs import attempt
 from durable_queue._command.jobs.jobfile import Job
 from durable_queue._command.jobs.leftovers import TASK_VARIABLE, end_leftovers
 from durable_queue._command.jobs.process import NotStartedError, Processes, describe_status
-from durable_queue._command.jobs.start_errors import describe_start_error
 from tests.command.jobs.conftest import WAIT, job, script
 from tests.helpers.platforms import (
     IS_WINDOWS,
@@ -94,26 +92,19 @@ async def test_an_end_by_a_signal_is_told(run):
 async def test_what_cannot_start(run, tmp_path):
     """A missing program, one that may not run, and a missing folder are told apart."""
     (tmp_path / "text.exe").write_text("no program")
+    # The words of Windows depend on its language.
+    missing, forbidden, no_folder = (
+        (".+", ".+", ".+")
+        if IS_WINDOWS
+        else ("No such file or directory", "Permission denied", "No such file or directory: '.*none'")
+    )
 
-    with pytest.raises(NotStartedError, match=r"^command not found: 'no-such-program'$"):
+    with pytest.raises(NotStartedError, match=f"^cannot start 'no-such-program': {missing}$"):
         await run(("no-such-program", "x"))
-    with pytest.raises(
-        NotStartedError, match=r"cannot start .*text.exe': " + ("" if IS_WINDOWS else "Permission denied")
-    ):
+    with pytest.raises(NotStartedError, match=f"^cannot start '.*text.exe': {forbidden}$"):
         await run((str(tmp_path / "text.exe"),))
-    with pytest.raises(NotStartedError, match=r"there is no folder .*none' to run it in"):
-        await run(("true",), cwd=tmp_path / "none")
-
-
-@pytest.mark.parametrize(
-    ("program", "said"),
-    [("typo", "command not found: 'typo'"), ("locked/tool", "cannot start 'locked/tool': Permission denied")],
-)
-def test_an_unreadable_folder_in_path_does_not_hide_a_missing_command(tmp_path, program, said):
-    # The error is made here, because root may enter every folder.
-    error = PermissionError(errno.EACCES, "Permission denied", program)
-
-    assert describe_start_error(error, (program,), tmp_path, {"PATH": str(tmp_path / "locked")}) == said
+    with pytest.raises(NotStartedError, match=f"^cannot start the shell: {no_folder}$"):
+        await run("true", cwd=tmp_path / "none")
 
 
 @pytest.mark.parametrize("stays", [WAIT, STUBBORN], ids=["ends", "ignores SIGTERM"])

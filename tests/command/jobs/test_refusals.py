@@ -22,14 +22,14 @@ ONE_JOB = job("one", script("note('done', 'one')"))
     ("content", "message"),
     [
         ("[[job]]\nname = ", "jobs.toml:2: not valid TOML: Invalid value (column 8)"),
-        (job("b", need=[]), 'jobs.toml:4: job "b": unknown key "need"; did you mean "needs"?'),
-        (job("b", needs=["c"]), 'jobs.toml:4: job "b": needs "c", which is not a job of this file'),
-        (job("b") + job("b"), 'jobs.toml:5: job "b": there is already a job of this name on line 1'),
-        (job("b", needs=["b"]), 'jobs.toml:4: job "b": needs itself'),
+        (job("b", need=[]), 'jobs.toml: job "b": unknown key "need"; did you mean "needs"?'),
+        (job("b", needs=["c"]), 'jobs.toml: job "b": needs "c", which is not a job of this file'),
+        (job("b") + job("b"), 'jobs.toml: jobs 1 and 2 both have the name "b"'),
+        (job("b", needs=["b"]), 'jobs.toml: job "b": needs itself'),
     ],
 )
 def test_a_bad_file_enqueues_nothing(bench, content, message):
-    """A file at fault answers 2 with the line and the name; no job starts and no database is made."""
+    """A file at fault answers 2 with the line or the job; no job starts and no database is made."""
     bench.write(f'{content}\n[[job]]\nname = "a"\nrun = "echo a >> done"\n')
 
     assert bench.run().refusal() == f"{message}\n"

@@ -121,7 +121,7 @@ def test_retries(bench):
 
 
 def test_what_cannot_start_is_a_failed_attempt(bench):
-    """A missing program or folder fails the attempt with a clear reason and is retried like any failure."""
+    """A missing program or folder fails the attempt with the system's error and is retried like any failure."""
     bench.write(
         job("typo", ["no-such-program"], retries=1, retry_delay=0),
         job("nowhere", cwd="none"),
@@ -132,13 +132,9 @@ def test_what_cannot_start_is_a_failed_attempt(bench):
     ended = bench.run()
 
     assert ended.status == 1
-    assert ended.lines[-2:] == [
-        "failed      typo (attempt 2 of 2): command not found: 'no-such-program'; log: jobs.queue.db-logs/typo.log",
-        (
-            f"failed      nowhere: there is no folder {str(bench.folder / 'none')!r} to run it in; "
-            "log: jobs.queue.db-logs/nowhere.log"
-        ),
-    ]
+    typo, nowhere = ended.lines[-2:]
+    assert typo.startswith("failed      typo (attempt 2 of 2): cannot start 'no-such-program': ")
+    assert nowhere.startswith("failed      nowhere: cannot start ")
     assert (bench.folder / "later" / "here").exists()
 
 

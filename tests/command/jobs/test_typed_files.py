@@ -3,14 +3,12 @@
 import difflib
 import io
 import sys
-import tomllib
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from durable_queue._command.jobs.jobfile import JobFileError, read_job_file
-from durable_queue._command.jobs.toml_lines import KeyLines
 from tests.command.jobs.conftest import job
 from tests.helpers.platforms import not_on_windows
 
@@ -28,67 +26,32 @@ def read(tmp_path, monkeypatch):
     return read
 
 
-@pytest.mark.parametrize("rest", ["", "\nretries = 1\n", "\r\ncwd = 'b'\r\n"], ids=["last", "LF", "CRLF"])
+@pytest.mark.parametrize("end", ["\n", "\r\n"], ids=["LF", "CRLF"])
 @pytest.mark.parametrize(
-    ("line", "cause"),
+    ("line", "column"),
     [
-        (r'run = "copy C:\Users\anna"', "a backslash begins an escape"),
-        (r'run = "grep \d x"', "a backslash begins an escape"),
-        (r'run = "dir D:\"', "a backslash begins an escape"),
-        ("run = \u201cdump\u201d", '\u201c is not a quotation mark of TOML; use "'),
-        ('run = "dump\u201d', "\u201d is not a quotation mark"),
-        ('run\u00a0= "x"', "U.00A0 NO-BREAK SPACE"),
-        ('run = "x"\u200b', "U.200B ZERO WIDTH SPACE"),
-        ("priority = \u22121", "MINUS SIGN"),
-        ('run = "dump', "no closing quotation mark"),
-        ("run = 'dump", "no closing quotation mark"),
-        ('run = """dump', "no closing quotation mark"),
-        ('run = "echo "a b""', "the string ends before"),
-        ('run: "x"', "in place of the colon"),
-        ("run = make all", "need quotation marks"),
-        ("timeout = 10m", "need quotation marks"),
-        ('run = ["a" "b"]', "a comma"),
-        ("```toml", "a code fence"),
-        ("// note", "a comment begins with #"),
-        ('name = "b"', "set twice"),
+        (r'run = "grep \d x"', "15"),
+        ('run: "x"', "4"),
+        ("run = \u201cdump\u201d", "7, at U.201C LEFT DOUBLE QUOTATION MARK"),
+        ('run =\u00a0"x"', "6, at U.00A0 NO-BREAK SPACE"),
     ],
+    ids=ascii,
 )
-def test_a_syntax_error_names_its_cause(read, line, cause, rest):
-    with pytest.raises(JobFileError, match=f"^jobs.toml:3: not valid TOML: .*; .*{cause}"):
-        read('[[job]]\nname = "a"\n', line, rest)
-
-
-def test_lines_are_found_past_text_that_looks_like_keys():
-    text = r'''# it's [[job]]
-[[job]]
-run = """\"""
-[[job]]
-"""" # "
-list = [ # ]
-  [["job"]], { 'a.b' = '\', c = 1979-05-27 07:32:00 },
-]
-[[ 'job' ]]
-"\u0072un" . x = "="
-[job . env]
-A = 1'''
-    assert len(tomllib.loads(text)["job"]) == 2
-    expected = {(0, "list"): 6, (0, "list", 1, "a.b"): 7, (1, "none"): 9, (1, "run"): 10, (1, "env", "A"): 12}
-
-    assert {path: KeyLines(text).line(("job", *path)) for path in expected} == expected
+def test_a_syntax_error_has_its_line_and_column(read, line, column, end):
+    with pytest.raises(JobFileError, match=rf"^jobs.toml:3: not valid TOML: .* \(column {column}\)$"):
+        read(end.join(["[[job]]", 'name = "a"', line, "retries = 1"]))
 
 
 @pytest.mark.parametrize("line", ["retry = 3", 'needs = ["missing-{}"]'])
 def test_an_error_in_every_job_is_not_quadratic_work(read, monkeypatch, line):
-    monkeypatch.setattr(tomllib, "loads", Mock(wraps=tomllib.loads))
     monkeypatch.setattr(difflib, "get_close_matches", Mock(wraps=difflib.get_close_matches))
 
     with pytest.raises(JobFileError) as caught:
         read(*(job(f"t{number}", more=line.format(number)) for number in range(1000)))
 
     *first, last = caught.value.problems
-    assert [int(problem.split(":")[1]) for problem in first] == list(range(4, 84, 4))
+    assert [problem.split(": ")[1] for problem in first] == [f'job "t{number}"' for number in range(20)]
     assert last == "jobs.toml: and 980 more errors"
-    assert tomllib.loads.call_count == 1
     assert difflib.get_close_matches.call_count <= 20
 
 
@@ -108,7 +71,7 @@ def test_limits(read):
     file = read("[limits]\ngpu = 2\ndisk = 1\n", job(uses=["gpu", "gpu"]))
 
     assert (file.limits, file.jobs["a"].uses) == ({"gpu": 2}, ("gpu",))
-    assert file.warnings == ('jobs.toml:3: warning: this limit has no effect; no job has uses = ["disk"]',)
+    assert file.warnings == ('jobs.toml: warning: limit "disk" has no effect; no job has uses = ["disk"]',)
 
 
 @pytest.mark.parametrize(
@@ -157,7 +120,7 @@ def test_intended_control_characters_get_no_warning(read, run):
 def test_a_character_that_was_pasted_into_a_command_gets_a_warning(read, lines, named):
     (warning,) = read('[[job]]\nname = "a"\n', lines).warnings
 
-    assert warning.startswith(f'jobs.toml:3: warning: job "a": {named};')
+    assert warning.startswith(f'jobs.toml: warning: job "a": {named};')
 
 
 @pytest.mark.parametrize(
@@ -175,7 +138,7 @@ def test_an_escape_and_prose_get_no_warning(read, run):
 
 
 def test_control_characters_in_cwd_are_refused(read):
-    with pytest.raises(JobFileError, match=r':4: job "a": cwd .* control character "\\n"; .*single quotes'):
+    with pytest.raises(JobFileError, match=r': job "a": cwd .* control character "\\n"; .*single quotes'):
         read(job(cwd="D:\new"))
 
 
@@ -202,7 +165,7 @@ def test_an_empty_variable_does_not_lead_to_the_root(read):
 
 
 def test_a_missing_folder_is_refused_only_if_nothing_can_make_it(read):
-    with pytest.raises(JobFileError, match=r':4: job "a": cwd: there is no folder .*out'):
+    with pytest.raises(JobFileError, match=r': job "a": cwd: there is no folder .*out'):
         read(job(cwd="out"), job("b", needs=["a"]), first_run=True)
 
     assert read(job(cwd="out")).warnings
