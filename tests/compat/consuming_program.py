@@ -13,15 +13,17 @@ from durable_queue_sqlite import SqliteQueueStorage
 def upload(text: str) -> None: ...
 
 
-def queue_at(address, keys, **options):
+def storage_at(address):
     if address.endswith(".db"):
-        storage = SqliteQueueStorage(address)
-    else:
-        from durable_queue.postgres import PostgresQueueStorage  # noqa: PLC0415 - an optional package
+        return SqliteQueueStorage(address)
+    from durable_queue.postgres import PostgresQueueStorage  # noqa: PLC0415 - an optional package
 
-        storage = PostgresQueueStorage(address)
+    return PostgresQueueStorage(address)
+
+
+def queue_at(address, keys, **options):
     encryption = Keys(keys.split(",")) if keys else None
-    return BlockingQueue(storage, tasks=[upload], encryption=encryption, **options)
+    return BlockingQueue(storage_at(address), tasks=[upload], encryption=encryption, **options)
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@ import json
 import sys
 
 import durable_queue
-from durable_queue import BlockingQueue, DurableQueueError, RunState, task
+from durable_queue import BlockingQueue, RunState, task
 from durable_queue.encryption import Keys
 
 
@@ -18,25 +18,20 @@ def send(address: str) -> None:
     pass
 
 
-def call(queue):
+def call(queue, text="a"):
     """Return for each function whether it has run, or why its task has failed."""
     if queue.run_state is RunState.IDLE:
         queue.start()
-    ended = [queue.wait(queue.enqueue(function.bind("a"))) for function in (ask, send)]
+    ended = [queue.wait(queue.enqueue(function.bind(text))) for function in (ask, send)]
     return [one.last_failure.error if one.last_failure else not one.skipped for one in ended]
 
 
+def call_others(queue):
+    return call(queue, "b")
+
+
 def forget(queue):
-    try:
-        return queue.forget([ask.bind("a"), send.bind("a")])
-    except DurableQueueError as error:
-        return f"{type(error).__name__}: {error}"
-
-
-def wait(queue):
-    call(queue)
-    print("waiting", file=sys.stderr, flush=True)
-    sys.stdin.read()
+    return queue.forget([ask.bind("a"), send.bind("a")])
 
 
 if __name__ == "__main__":

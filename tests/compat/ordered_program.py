@@ -57,10 +57,6 @@ def work(queue):
     return calls
 
 
-def statuses(queue):
-    return sorted({one.status.value for one in queue.get_tasks()})
-
-
 if __name__ == "__main__":
     print(json.dumps(durable_queue.__file__))
     with closing(queue_at(sys.argv[1], sys.argv[2], max_concurrent_tasks=2)) as queue:

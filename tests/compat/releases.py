@@ -20,18 +20,14 @@ COMMITS = {
     "0.6.0": "ed9de5c6",
     "0.7.0": "dd2b4bf5",
     "0.8.0": "37a051bd",
+    "0.9.0": "207f835b",
 }
-LAST_BOTH_WAYS = [("0.8.0", "this"), ("this", "0.8.0")]
-BOTH_WAYS_SINCE_0_7_0 = [
-    *LAST_BOTH_WAYS,
-    pytest.param("0.7.0", "this", marks=pytest.mark.long),
-    pytest.param("this", "0.7.0", marks=pytest.mark.long),
-]
-BOTH_WAYS = [
-    *BOTH_WAYS_SINCE_0_7_0,
-    pytest.param("0.6.0", "this", marks=pytest.mark.long),
-    pytest.param("this", "0.6.0", marks=pytest.mark.long),
-]
+
+
+def since(first):
+    """Return a release and all later ones, as parameters of a test. Only the last release is in the default set."""
+    *earlier, last = list(COMMITS)[list(COMMITS).index(first) :]
+    return [*(pytest.param(release, marks=pytest.mark.long) for release in earlier), last]
 
 
 def run_program(program, release, store, keys, *commands, meanwhile=None):

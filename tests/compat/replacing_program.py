@@ -1,15 +1,13 @@
-"""Replace and reschedule tasks: ``replacing_program.py ADDRESS KEYS COMMAND...``."""
+"""Store a call, and replace it: ``replacing_program.py ADDRESS KEYS COMMAND...``."""
 
 import json
 import sys
 from contextlib import closing
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 from consuming_program import queue_at, upload
 
 import durable_queue
-
-LATER = datetime(2100, 1, 1, tzinfo=UTC)
 
 
 def save(queue, text, delay):
@@ -25,25 +23,6 @@ def first(queue):
 def replace(queue):
     task = queue.get_task(save(queue, "new", 7200))
     return [task.id, task.payload, task.next_attempt_at - task.created_at == timedelta(hours=2)]
-
-
-def reschedule(queue):
-    [task] = queue.get_tasks()
-    queue.reschedule(task.id, run_at=LATER, priority=5)
-    task = queue.get_task(task.id)
-    return [task.next_attempt_at == LATER, task.priority]
-
-
-def explain(queue):
-    [task] = queue.get_tasks()
-    explanation = queue.explain(task.id)
-    return [explanation.is_unanswered, explanation.reasons[0].kind.value]
-
-
-def start_now(queue):
-    [task] = queue.get_tasks()
-    queue.reschedule(task.id, delay=0)
-    return queue.wait(task.id, timeout=60).status.value
 
 
 if __name__ == "__main__":

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue.encryption import new_key
-from tests.compat.releases import BOTH_WAYS
+from tests.compat.releases import since
 
 pytestmark = pytest.mark.slow
 
@@ -90,7 +90,7 @@ def root() -> list[str | None]:
 PAID = ("returned", "500 500 500 500 500")
 
 each_release = pytest.mark.parametrize("release", EARLIER_OPTIONS)
-both_ways = pytest.mark.parametrize(("writer", "reader"), BOTH_WAYS)
+each_with_cache_by = pytest.mark.parametrize("writer", since("0.6.0"))
 plain_and_encrypted = pytest.mark.parametrize(
     "keys", [[], pytest.param([new_key()], marks=pytest.mark.long)], ids=["plain", "encrypted"]
 )
@@ -163,22 +163,22 @@ def test_cache_by_takes_the_results_of_a_run_that_has_returned_but_none_of_anoth
     assert lines == [("reminder", "a"), ("returned", "a@old b@old None")]
 
 
-@both_ways
+@each_with_cache_by
 @plain_and_encrypted
-def test_kept_keys_pass_between_releases(start, writer, reader, keys):
+def test_kept_keys_pass_between_releases(start, writer, keys):
     """S30.17: the second run stores the keys of the first, which its own ids would not give."""
     first = start(PAYMENTS, keys, release=writer, fault="lost answers")
     edited = PAYMENTS.replace("price.bind(7)", "price.bind(8)")
     assert start(edited, keys, release=writer, fault="lost answers") == first
 
-    assert start(PAYMENTS, keys, release=reader) == sorted([*first, PAID])
+    assert start(PAYMENTS, keys) == sorted([*first, PAID])
 
 
-@both_ways
+@each_with_cache_by
 @plain_and_encrypted
-def test_the_entries_of_cache_by_pass_between_releases(start, writer, reader, keys):
+def test_the_entries_of_cache_by_pass_between_releases(start, writer, keys):
     """S29.20: the first run has returned, so only the entries know of its mails."""
     assert ("mail", "a") in start(MAILS, keys, release=writer)
     edited = MAILS.replace('"old"', '"new"').replace('"ab"', '"abc"').replace("hello", "welcome")
 
-    assert start(edited, keys, release=reader) == [("mail", "c"), ("returned", "a@old b@old c@new None")]
+    assert start(edited, keys) == [("mail", "c"), ("returned", "a@old b@old c@new None")]

@@ -1,4 +1,4 @@
-"""Unfinished trees of task functions go from the real release 0.3.0 to this one, and back."""
+"""Unfinished trees of task functions go from the real release 0.3.0 to this one."""
 
 import pytest
 
@@ -36,31 +36,3 @@ def test_trees_that_0_3_0_has_begun_end_as_they_would_have_there(earlier_release
     assert finished["results"] == expected
     assert sorted(expected) == written["groups"]
     assert wrong_trees(expected) == {}
-
-
-def test_0_3_0_runs_and_reencrypts_what_this_release_has_stored(earlier_release, new_store, encrypted):
-    """S22.2, S22.12: 0.3.0 has the store open while it is migrated, and finishes half of the trees.
-
-    It cannot open the store again. This release reads all trees and finishes the others.
-    """
-    store, old_keys, key = new_store(), [new_key()] * encrypted, new_key()
-    written = {}
-
-    def write():
-        written.update(run(THIS_RELEASE, store, old_keys, "write", "hold_half", "records", "groups"))
-
-    commands = "wait", "reencrypt", "work", "records"
-    earlier = run(earlier_release, store, [key, *old_keys], *commands, meanwhile=write)
-    with pytest.raises(AssertionError, match="SchemaTooNewError"):
-        run(earlier_release, store, [key])
-    assert earlier["reencrypt"] == len(written["records"])
-    assert len(earlier["records"]) > len(written["records"])
-    assert statuses(earlier["records"]) >= {"pending", "waiting"}
-
-    finished = run(THIS_RELEASE, store, [key], "records", "release", "work", "results")
-    assert finished["records"] == earlier["records"]
-    assert not any(record["is_encrypted"] for record in finished["records"].values())
-    for task_id, record in written["records"].items():
-        assert finished["records"][task_id]["payload"] == record["payload"]
-    assert sorted(finished["results"]) == written["groups"]
-    assert wrong_trees(finished["results"]) == {}

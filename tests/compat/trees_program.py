@@ -153,29 +153,9 @@ async def groups(queue, _):
     return sorted({record.group for record in await queue.get_tasks()})
 
 
-async def hold_half(queue, clock):
-    for group in (await groups(queue, clock))[::2]:
-        await queue.hold(group=group)
-
-
-async def release(queue, clock):
-    for group in await groups(queue, clock):
-        await queue.release(group=group)
-
-
 async def work(queue, _):
     await queue.start()
     await run_until_idle(queue)
-
-
-async def wait(_queue, _):
-    """Keep the store open until the standard input is closed."""
-    print("waiting", file=sys.stderr, flush=True)
-    await asyncio.to_thread(sys.stdin.read)
-
-
-async def reencrypt(queue, _):
-    return await queue.reencrypt()
 
 
 async def records(queue, _):

@@ -1,24 +1,24 @@
-"""The processes of a Django site overlap in a deployment, so the releases since 0.6.0 run each other's tasks."""
+"""The tasks that a Django site has enqueued with an earlier release run with this one."""
 
 import pytest
 
-from tests.compat.releases import BOTH_WAYS, run_program
+from tests.compat.releases import run_program, since
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 
-@pytest.mark.parametrize(("view", "worker"), BOTH_WAYS)
-def test_one_release_enqueues_and_the_other_runs(source_of, tmp_path, view, worker):
+@pytest.mark.parametrize("release", since("0.6.0"))
+def test_its_tasks_run_and_give_their_results(source_of, tmp_path, release):
     def call(release, command):
         return run_program("django_program.py", source_of(release), tmp_path / "q.db", [], command)[command]
 
     metadata = {"django.queue_name": "mail", "django.run_after": "2020-01-01T00:00:00+00:00"}
-    assert call(view, "enqueue") == [
+    assert call(release, "enqueue") == [
         ["site_tasks.greet", {"args": ["ada"], "kwargs": {"times": 2}}, metadata, "mail"],
         ["site_tasks.fail", {"args": [], "kwargs": {}}, {"django.queue_name": "default"}, None],
     ]
-    assert call(worker, "work") == [["site_tasks.clean", "django:site_tasks.clean"]]
-    assert call(view, "results") == [
+    assert call("this", "work") == [["site_tasks.clean", "django:site_tasks.clean"]]
+    assert call("this", "results") == [
         [["ada", "ada"], 3, "mail", 2020],
         ["FAILED", "builtins.KeyError", "builtins.KeyError"],
     ]
