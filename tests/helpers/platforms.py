@@ -45,3 +45,7 @@ needs_modes = not_on_windows("Windows has no file modes and owners of this kind"
 needs_symlinks = not_on_windows("a symbolic link takes a privilege on Windows, and Wine makes none")
 removes_open_files = not_on_windows("Windows lets nobody delete, move or replace an open file")
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs what Linux tells in /proc")
+
+needs_lazy_imports = pytest.mark.skipif(
+    sys.version_info < (3, 15), reason="`.ci/windows` may have to test with Python 3.14"
+)

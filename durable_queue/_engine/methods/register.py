@@ -13,6 +13,7 @@ from durable_queue._engine.handlers.elsewhere import RunnerBase
 from durable_queue._options.register import RegisterOptions as RegisterOptions
 from durable_queue._util.checks import check_keywords, check_kind
 from durable_queue._util.frames import without_our_frames
+from durable_queue._util.lazy_imports import values_of
 from durable_queue.calls import Declaration, declaration_of
 from durable_queue.functions._methods import BoundTaskMethod
 
@@ -56,7 +57,7 @@ def task_functions(tasks: Iterable[object] | ModuleType) -> list[Any]:
 def functions_of(module: ModuleType) -> list[tuple[Declaration, object]]:
     """Return the task functions that a module defines or imports; ValueError if there are none."""
     found = []
-    for value in list(vars(module).values()):
+    for value in values_of(module):
         # Statically, because any other lookup would evaluate the lazy proxies of web frameworks.
         declaration = (
             value.bind if type(value) is BoundTaskMethod else inspect.getattr_static(value, "bind", None)
