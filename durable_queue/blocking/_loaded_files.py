@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import inspect
 import math
 import os
 import sys
 import tempfile
-from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from zipimport import zipimporter
 
+from durable_queue._util.lazy_imports import FOLDERS_OF_PACKAGES
+from durable_queue._util.loaded_modules import LoadedModules, file_of, inboxes
 from durable_queue.blocking._worker_record import Stamp, stamp_of
 from durable_queue.clock import SystemQueueClock
 
-_FOLDERS_OF_PACKAGES = {"site-packages", "dist-packages"}
 _STANDARD_LIBRARY = Path(getattr(os, "__file__", "")).parent
 _IS_COMPILED_BY_NUITKA = "__compiled__" in globals()
 
@@ -26,6 +25,9 @@ class LoadedFiles:
 
     A file is first seen some time after Python has read it. So a file that was written between the last look and its
     first one is *suspect*, and counts as changed too. It may also be a module that the tool has just generated.
+
+    The modules of the process pool count too. A process reports them at the end of the call that has loaded them, so
+    they are suspect if they were written since that call began.
 
     Args:
         programs: the files that the worker's command runs.
@@ -50,6 +52,8 @@ class LoadedFiles:
         self.first_stamps: dict[str, Stamp | None] = {}
         self._stamps: dict[str, Stamp | None] = {}
         self._modules: set[str] = set()
+        self._modules_of_pool: set[str] = set()
+        self._inbox = inboxes[self] = deque[LoadedModules]()
         self._folders_of_packages: set[str] = set()
         self._records: set[str] = set()
         # The worker may not find the first word of its command, although the caller has found it.
@@ -70,38 +74,52 @@ class LoadedFiles:
     def look(self) -> None:
         """Compare the files with what the last look has found."""
         began_at = self._clock.now().timestamp()
-        new, self._unseen = self._unseen.union(self._files_of_new_modules()).difference(self._stamps), set()
+        reports = [self._inbox.popleft() for _ in range(len(self._inbox))]
+        new = self._unseen.union(self._files_of_new_modules(reports)).difference(self._stamps)
+        self._unseen = set()
         before, self._stamps = self._stamps, {path: stamp_of(path) for path in self._stamps}
         is_certain = before != self._stamps
         for path in new:
             self.first_stamps[path] = self._stamps[path] = stamp_of(path)
             # An upgrade may have deleted the release while this process was starting.
             is_certain |= self._stamps[path] is None and path in self.essentials
-        if is_certain or any(map(self._is_suspect, new)):
+        first_reads = [(path, self._looked_at) for path in new]
+        # Also a file that is known. Another process may have read it after the edit, and have reported first.
+        first_reads += [(str(file), report.since) for report in reports for file in report.files.values()]
+        if is_certain or any(self._is_suspect(path, since) for path, since in first_reads):
             self.changes, self.changed_at = self.changes + 1, self._clock.monotonic()
             self.has_certain_change |= is_certain
         self._looked_at = began_at
         if not self.changes:
             self.unchanged_at = began_at
 
-    def _is_suspect(self, path: str) -> bool:
-        if (stamp := self._stamps[path]) is None or not self._has_suspects:
+    def _is_suspect(self, path: str, since: float) -> bool:
+        if (stamp := self._stamps.get(path)) is None or not self._has_suspects:
             return False
         # A time in the future comes from a clock that is ahead, and says nothing.
-        return self._looked_at < stamp.modified_at <= self._clock.now().timestamp()
+        return since < stamp.modified_at <= self._clock.now().timestamp()
 
-    def _files_of_new_modules(self) -> Iterator[str]:
+    def _files_of_new_modules(self, reports: Sequence[LoadedModules]) -> Iterator[str]:
         if _is_frozen():
             return
         known, self._modules = self._modules, set(sys.modules.copy())
+        yield from self._files_to_watch(
+            {name: file for name in self._modules - known if (file := _file_of(name))}
+        )
+        for report in reports:
+            # Each process reports the same packages, and to find their records is slow.
+            names = report.files.keys() - self._modules - self._modules_of_pool
+            self._modules_of_pool |= names
+            yield from self._files_to_watch({name: report.files[name] for name in names})
+
+    def _files_to_watch(self, modules: Mapping[str, Path]) -> Iterator[str]:
         installed: defaultdict[Path, list[Path]] = defaultdict(list)
-        for name in self._modules - known:
-            if (file := _file_of(name)) is None:
-                continue
-            if folder := next((one for one in file.parents if one.name in _FOLDERS_OF_PACKAGES), None):
+        for name, file in modules.items():
+            if folder := next((one for one in file.parents if one.name in FOLDERS_OF_PACKAGES), None):
                 self._folders_of_packages.add(str(folder))
                 # The first file shows whether the package is there, and stands for one that has no RECORD.
-                if _file_of(name.rpartition(".")[0]) is None:
+                parent = name.rpartition(".")[0]
+                if parent not in modules and _file_of(parent) is None:
                     installed[folder].append(file)
                     yield str(file)
             elif not (file.is_relative_to(_STANDARD_LIBRARY) or _is_generated(file, self._launched_at)):
@@ -153,10 +171,4 @@ def _is_generated(file: Path, since: float) -> bool:
 
 def _file_of(name: str) -> Path | None:
     """Return the file or the zip archive of a loaded module, or None."""
-    module = sys.modules.get(name)
-    # A plain `getattr` would load a lazy module.
-    loader, file = (inspect.getattr_static(module, one, None) for one in ("__loader__", "__file__"))
-    if isinstance(loader, zipimporter):
-        file = loader.archive
-    # A relative path would lead to another file once a task has changed the current folder.
-    return Path(file) if isinstance(file, str) and Path(file).is_absolute() else None
+    return file_of(sys.modules.get(name))

@@ -1,7 +1,7 @@
 """The program of a process that runs handlers, one after the other, for `pool.ProcessRunner`.
 
 It receives the description of the main module, then pickled calls, and `CANCEL` during a call. It sends pairs of a
-kind and a value: "started", any number of "progress", then "ended"; or "unloadable" alone.
+kind and a value: "started", any number of "progress", perhaps "loaded", then "ended"; or "unloadable" alone.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import pickle
 import signal
 import sys
 import threading
+import time
 from collections.abc import Mapping
 from contextlib import suppress
 from multiprocessing import spawn
@@ -24,11 +25,13 @@ from durable_queue._runners.process.log import ChildLog
 from durable_queue._runners.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
+from durable_queue._util.loaded_modules import LoadedModules, file_of
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
 
 _codes: dict[tuple[object, ...], Mapping[str, str]] = {}
+_reported_modules: set[str] = set()
 
 
 class _Backend(RemoteBackend):
@@ -101,12 +104,13 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     if call == CANCEL:
         # For a call that has ended meanwhile.
         return
+    began_at = time.time()
     try:
         loaded = _load(call, main_module)
     except ImportError as error:
         channel.send(("unloadable", RemoteError(error)))
         return
-    _, handler, task, middleware, attempt, lock_name, directory, log_style, is_cached = loaded
+    _, handler, task, middleware, attempt, lock_name, directory, log_style, is_cached, is_watched = loaded
     # After the import of the handler, whose module may configure the log.
     ChildLog.adopt(log_style)
     with suppress(OSError):
@@ -127,7 +131,18 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     for stream in sys.stdout, sys.stderr:
         with suppress(Exception):
             stream.flush()
-    channel.send_bytes(dump_result(value, lambda result: pickle.dumps(("ended", result))))
+    ending = dump_result(value, lambda result: pickle.dumps(("ended", result)))
+    if is_watched:
+        # Before the end, so that the worker knows these files when it claims the next task for this process.
+        _report_new_modules(channel, began_at)
+    channel.send_bytes(ending)
+
+
+def _report_new_modules(channel: Channel, since: float) -> None:
+    names = sys.modules.copy().keys() - _reported_modules
+    _reported_modules.update(names)
+    if files := {name: file for name in names if (file := file_of(sys.modules.get(name)))}:
+        channel.send(("loaded", LoadedModules(files, since)))
 
 
 def _code_before_first_call(task_type: str, handler: object) -> Mapping[str, str]:

@@ -35,6 +35,7 @@ from durable_queue._runners.process.group import Channel, ProcessGroup
 from durable_queue._runners.process.log import ChildLog
 from durable_queue._runners.remote import POLL_SECONDS, RemoteError, UnpicklableResult
 from durable_queue._util.fork import Process
+from durable_queue._util.loaded_modules import inboxes
 from durable_queue._util.loops import call_in
 from durable_queue.errors import TaskCancelledError
 from durable_queue.health import RunState
@@ -155,6 +156,7 @@ class ProcessRunner(Runner):
             _current_directory(),
             ChildLog.style,
             bool(task_type.cache) and task_type.cache_by is None,
+            bool(inboxes),
         )
         try:
             value = await self._call(message, backend, on_start)
@@ -389,6 +391,9 @@ class _Child:
             elif kind == "progress":
                 if not call.backend.has_ended:
                     call.backend.report_progress(*value)
+            elif kind == "loaded":
+                for inbox in list(inboxes.values()):
+                    inbox.append(value)
             elif kind == "unloadable":
                 raise value.rebuild()
             else:
