@@ -10,7 +10,7 @@ from operator import is_, or_
 from types import NoneType, UnionType
 from typing import Annotated, Any, NamedTuple, Union, get_args, get_origin
 
-from durable_queue._util.checks import is_hashable
+from durable_queue._util.checks import DEFINE_TYPES, is_hashable
 
 LEFT_OUT = object()
 """Stands for the result of an item that a returned dict lacks."""
@@ -87,7 +87,11 @@ def alternatives(annotation: Any) -> tuple[Any, ...]:
 def _plain(annotation: Any) -> Any:
     """Return what an alias of the statement ``type``, or an `Annotated`, stands for."""
     if type(annotation).__name__ == "TypeAliasType":
-        return _plain(annotation.__value__)
+        try:
+            value = annotation.__value__
+        except (NameError, ImportError) as error:
+            raise TypeError(f"the alias {annotation} cannot be resolved ({error}); {DEFINE_TYPES}") from error
+        return _plain(value)
     return _plain(get_args(annotation)[0]) if get_origin(annotation) is Annotated else annotation
 
 

@@ -13,6 +13,11 @@ from typing import Any
 
 from durable_queue._util.times import MAX_WAIT, Duration, as_timedelta, check_instant
 
+DEFINE_TYPES = (
+    "define or import the type at the top level of the module that names it, and not under TYPE_CHECKING"
+)
+"""The way out when an annotation that is needed cannot be resolved."""
+
 ERROR_TEXT_LIMIT = 4_000
 """Characters kept of an error's text."""
 

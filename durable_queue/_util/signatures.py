@@ -1,11 +1,14 @@
-"""The parameters of a decorated function, and the way in which a call passes its arguments to them."""
+"""The parameters and annotations of a decorated function, and the way in which a call passes its arguments."""
 
 from __future__ import annotations
 
 import inspect
+import re
+from annotationlib import Format, call_annotate_function, get_annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from inspect import Parameter, Signature
+from types import FunctionType, LazyImportType, MethodType
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 if TYPE_CHECKING:
@@ -31,6 +34,48 @@ BATCHED = "_durable_queue_batched"
 
 BY_POSITION = (Parameter.POSITIONAL_ONLY, Parameter.POSITIONAL_OR_KEYWORD)
 BY_NAME = (Parameter.POSITIONAL_OR_KEYWORD, Parameter.KEYWORD_ONLY)
+
+
+def read_signature(function: Callable[..., Any], *, follow_wrapped: bool = True) -> Signature:
+    """Return what `inspect.signature` does, without the annotations of a function.
+
+    That function evaluates them in each of its formats. This fails for a name that is not defined yet, or loads a
+    lazy import.
+    """
+    bare = _without_annotations(function, follow_wrapped=follow_wrapped)
+    if type(bare) is FunctionType:
+        # It is unwrapped already, and each step here adds to the time that `task` takes.
+        return Signature.from_callable(bare, follow_wrapped=False)
+    # A class, or a function that is compiled, still has its annotations.
+    return inspect.signature(bare, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
+
+
+def _without_annotations(function: Any, *, follow_wrapped: bool) -> Any:
+    """Return a callable with the same parameters, in which a copy takes the place of the Python function."""
+    if type(function) is MethodType:
+        inner = _without_annotations(function.__func__, follow_wrapped=follow_wrapped)
+        return MethodType(inner, function.__self__)
+    if isinstance(function, type) or hasattr(function, "__signature__"):
+        return function
+    if follow_wrapped and hasattr(function, "__wrapped__"):
+        inner = inspect.unwrap(
+            function, stop=lambda one: type(one) is MethodType or hasattr(one, "__signature__")
+        )
+        return _without_annotations(inner, follow_wrapped=True)
+    if type(function) is FunctionType:
+        copy = FunctionType(
+            function.__code__, {}, None, function.__defaults__, function.__closure__, function.__kwdefaults__
+        )
+        # `inspect` reads some attributes, such as that of a `partialmethod`.
+        vars(copy).update(vars(function))
+        return copy
+    if type(function) is partial:
+        inner = _without_annotations(function.func, follow_wrapped=follow_wrapped)
+        return partial(inner, *function.args, **function.keywords)
+    call = inspect.getattr_static(type(function), "__call__", None)
+    if type(call) is FunctionType and not hasattr(function, "__code__"):
+        return _without_annotations(MethodType(call, function), follow_wrapped=follow_wrapped)
+    return function
 
 
 class Forms:
@@ -59,8 +104,8 @@ class Unwrapped:
     """
 
     def __init__(self, function: Callable[..., Any]) -> None:
-        self.signature = inspect.signature(function)
-        self._wrapper = inspect.signature(function, follow_wrapped=False)
+        self.signature = read_signature(function)
+        self._wrapper = read_signature(function, follow_wrapped=False)
         self._forms = Forms(self.signature)
 
     def bind(
@@ -122,7 +167,7 @@ def signature_of(function: Callable[..., Any]) -> Signature:
         )
     own = wrapper_signature(function)
     if own is None:
-        return inspect.signature(function)
+        return read_signature(function)
     inner = signature_of(function.__wrapped__)  # type: ignore[attr-defined]
     expand = _through_var_positional if _of_kinds(own, Parameter.VAR_POSITIONAL) else _through_names
     return inner.replace(parameters=sorted(expand(own, inner), key=lambda one: one.kind))
@@ -174,7 +219,7 @@ def wrapper_signature(function: Callable[..., Any]) -> Signature | None:
         function, "__signature__"
     ):
         return None
-    return inspect.signature(function, follow_wrapped=False)
+    return read_signature(function, follow_wrapped=False)
 
 
 def wrappers_of(function: Callable[..., Any]) -> list[tuple[str, Signature]]:
@@ -185,3 +230,53 @@ def wrappers_of(function: Callable[..., Any]) -> list[tuple[str, Signature]]:
         wrappers.append((function.__code__.co_qualname.partition(".<locals>")[0], own))
         function = function.__wrapped__  # type: ignore[attr-defined]
     return wrappers
+
+
+def annotated_function(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the function that has the annotations of a decorated function, a `partial` or a callable object."""
+    if type(function) is FunctionType and not hasattr(function, "__wrapped__"):
+        return function
+    inner: Callable[..., Any] = inspect.unwrap(function)
+    while isinstance(inner, partial):
+        inner = inspect.unwrap(inner.func)
+    return inner if inspect.isroutine(inner) else inspect.unwrap(type(inner).__call__)
+
+
+def may_mention(function: Callable[..., Any], word: str) -> bool:
+    """Whether the annotations of a function may have a name, or a string that is this name. None is evaluated."""
+    annotate = getattr(function, "__annotate__", None)
+    if type(annotate) is not FunctionType:
+        return bool(get_annotations(function, format=Format.FORWARDREF))
+    code = annotate.__code__
+    return word in code.co_names or word in code.co_consts or word in code.co_freevars
+
+
+def read_annotation(function: Callable[..., Any], name: str) -> Any:
+    """Return the annotation of a parameter, or with "return" that of the result; `Any` if there is none.
+
+    Python evaluates all annotations of a function together, by calling its ``__annotate__``. Here the others can
+    neither fail nor load a lazy import. A name that is not defined becomes a `ForwardRef`, and a string stays one.
+
+    Raises:
+        Exception: a lazy import that this annotation names has raised it.
+    """
+    annotate = getattr(function, "__annotate__", None)
+    if type(annotate) is FunctionType and (lazy := _lazy_names_in(annotate)):
+        texts = call_annotate_function(_with_globals(annotate, {}), Format.STRING)
+        # The words of this annotation, except those after a dot.
+        needed = lazy.intersection(re.findall(r"(?<![\w.])\w+", texts.get(name, "")))
+        names = {key: value for key, value in annotate.__globals__.copy().items() if key not in lazy}
+        names |= {key: eval(key, annotate.__globals__) for key in needed}  # noqa: S307 - a name, which this loads
+        annotations = call_annotate_function(_with_globals(annotate, names), Format.FORWARDREF)
+    else:
+        annotations = get_annotations(function, format=Format.FORWARDREF)
+    return annotations.get(name, Any)
+
+
+def _lazy_names_in(annotate: FunctionType) -> set[str]:
+    names = annotate.__code__.co_names
+    return {name for name in names if type(annotate.__globals__.get(name)) is LazyImportType}
+
+
+def _with_globals(annotate: FunctionType, names: dict[str, Any]) -> Any:
+    return FunctionType(annotate.__code__, names, closure=annotate.__closure__)

@@ -11,6 +11,7 @@ import durable_queue
 from durable_queue._basics.running import current_backend
 from durable_queue._options.register import RegisterOptions
 from durable_queue._util.checks import check_option_names, is_coroutine_function, is_generator_function
+from durable_queue._util.signatures import annotated_function, may_mention, read_annotation
 from durable_queue.calls import Call, Declaration
 from durable_queue.functions._methods import TaskMethod
 
@@ -132,23 +133,30 @@ def task(function: Callable[..., Any] | None = None, /, **options: Unpack[Regist
     name = getattr(function, "__name__", type(function).__name__)
     decorated = _wrapped(function, name if options.get("cache") or options.get("cache_by") else None)
     declaration = vars(decorated)["bind"] = Declaration(function, decorated, options)
-    for parameter in declaration.signature.parameters.values():
-        if _is_context(parameter.annotation):
-            raise TypeError(
-                f"a task function takes only its data; drop the parameter {parameter.name!r} of {declaration}, "
-                "and call TaskContext.current() in it"
-            )
+    _check_takes_no_context(declaration)
     owner = getattr(function, "__qualname__", "").rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>") and hasattr(function, "__get__")
     is_method = is_in_class and next(iter(declaration.signature.parameters), None) == "self"
     return TaskMethod(decorated) if is_method else decorated
 
 
+def _check_takes_no_context(declaration: Declaration) -> None:
+    function = annotated_function(declaration.function)
+    if not may_mention(function, "TaskContext"):
+        return
+    for parameter in declaration.signature.parameters:
+        if _is_context(read_annotation(function, parameter)):
+            raise TypeError(
+                f"a task function takes only its data; drop the parameter {parameter!r} of {declaration}, "
+                "and call TaskContext.current() in it"
+            )
+
+
 def _is_context(annotation: object) -> bool:
     if isinstance(annotation, type):
         # The name first, because asking the package for the class loads asyncio.
         return annotation.__name__ == "TaskContext" and annotation is durable_queue.TaskContext
-    return annotation == "TaskContext"
+    return getattr(annotation, "__forward_arg__", annotation) == "TaskContext"
 
 
 def _wrapped(function: Callable[..., Any], cached_name: str | None) -> Callable[..., Any]:

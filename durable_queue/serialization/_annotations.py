@@ -199,11 +199,14 @@ def attributes(kind: Any) -> list[attrs.Attribute[Any]]:
         owner = _owner(origin, field.name)
         variables = {**_variables(bases.get(owner, owner)), Self: kind}
         names = {**vars(owner), owner.__name__: owner}
-        hint = field.type
-        if hint is not None:
-            hint = _resolved(field.type, owner.__module__, variables, names)
+        hint = written = field.type
+        if isinstance(written, str) and not field.init:
+            # Such a field is not stored, and a reference that cannot be resolved raises nothing.
+            written = ForwardRef(written, is_class=True)
+        if written is not None:
+            hint = _resolved(written, owner.__module__, variables, names)
             if not extras and not all_marks(hint):
-                hint = _resolved(field.type, owner.__module__, variables, names, extras=False)
+                hint = _resolved(written, owner.__module__, variables, names, extras=False)
         found.append(field.evolve(type=hint))
     return found
 
