@@ -3,8 +3,8 @@
 Such an instance is normally refused, because a storage may drop the fact that names its class. But once a queue has
 delivered a subclass, the application cannot avoid having it, and the storage has shown that it keeps facts.
 
-Release 0.3.0 delivered only the base class, which could always be passed on. So where the subclass cannot be stored,
-the hooks here write the base class and do not refuse the value. `_losses` then warns.
+A value that has arrived can always be passed on. So where the subclass cannot be stored, the hooks
+here write the base class and do not refuse the value. `_losses` then warns.
 """
 
 from __future__ import annotations

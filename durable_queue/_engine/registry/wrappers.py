@@ -4,7 +4,7 @@ Take `wrapper(path, *args)` around `f(bucket, path)`. The wrapper may supply the
 on. The names do not tell which, so there are two ways to read a call.
 
 A call is read by the wrapper's parameters if it fits them. Otherwise it is read by the function's parameters, and its
-stored `call_form` records that choice. Release 0.3.0 read every call in the second way.
+stored `call_form` records that choice. A record that 0.3.0 has stored has no form.
 """
 
 from __future__ import annotations

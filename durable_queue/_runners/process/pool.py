@@ -142,7 +142,7 @@ class ProcessRunner(Runner):
         except Exception as error:  # noqa: BLE001 - raised only in a handler that asks for them
             dependencies = RemoteError(error)
         simulated_time = backend.now() if backend.services.clock.is_simulated else None
-        # Tests that run side by side have the same ids and times. Earlier releases take the same name.
+        # Tests that run side by side have the same ids and times.
         scope = os.getpid() if simulated_time else ""
         lock_name = f"{scope} {record.id} {record.created_at.timestamp()}"
         message = (
