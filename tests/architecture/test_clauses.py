@@ -50,7 +50,8 @@ def _tests_in(scope: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef
     if _is_switched_off(scope):
         return
     # A later definition replaces an earlier one of the same name.
-    for name, node in {node.name: node for node in scope.body if hasattr(node, "name")}.items():
+    kinds = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
+    for name, node in {node.name: node for node in scope.body if isinstance(node, kinds)}.items():
         if isinstance(node, ast.ClassDef):
             if name.startswith("Test"):
                 yield from _tests_in(node)
