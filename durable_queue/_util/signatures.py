@@ -261,21 +261,21 @@ def read_annotation(function: Callable[..., Any], name: str) -> Any:
         Exception: a lazy import that this annotation names has raised it.
     """
     annotate = getattr(function, "__annotate__", None)
-    if type(annotate) is FunctionType and (lazy := _lazy_names_in(annotate)):
+    if type(annotate) is FunctionType and (lazy := _lazy_imports_in(annotate)):
         texts = call_annotate_function(_with_globals(annotate, {}), Format.STRING)
         # The words of this annotation, except those after a dot.
-        needed = lazy.intersection(re.findall(r"(?<![\w.])\w+", texts.get(name, "")))
+        words = re.findall(r"(?<![\w.])\w+", texts.get(name, ""))
         names = {key: value for key, value in annotate.__globals__.copy().items() if key not in lazy}
-        names |= {key: eval(key, annotate.__globals__) for key in needed}  # noqa: S307 - a name, which this loads
+        names |= {key: value.resolve() for key, value in lazy.items() if key in words}
         annotations = call_annotate_function(_with_globals(annotate, names), Format.FORWARDREF)
     else:
         annotations = get_annotations(function, format=Format.FORWARDREF)
     return annotations.get(name, Any)
 
 
-def _lazy_names_in(annotate: FunctionType) -> set[str]:
-    names = annotate.__code__.co_names
-    return {name for name in names if type(annotate.__globals__.get(name)) is LazyImportType}
+def _lazy_imports_in(annotate: FunctionType) -> dict[str, LazyImportType]:
+    values = {name: annotate.__globals__.get(name) for name in annotate.__code__.co_names}
+    return {name: value for name, value in values.items() if type(value) is LazyImportType}
 
 
 def _with_globals(annotate: FunctionType, names: dict[str, Any]) -> Any:

@@ -12,7 +12,6 @@ import pickle
 import signal
 import sys
 import threading
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from multiprocessing import spawn
@@ -26,6 +25,7 @@ from durable_queue._runners.remote import POLL_SECONDS, RemoteBackend, RemoteErr
 from durable_queue._util.error_json import text_of
 from durable_queue._util.fork import Process
 from durable_queue._util.loaded_modules import LoadedModules, file_of
+from durable_queue.clock import SystemQueueClock
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
@@ -104,7 +104,7 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
     if call == CANCEL:
         # For a call that has ended meanwhile.
         return
-    began_at = time.time()
+    began_at = SystemQueueClock().now().timestamp()
     try:
         loaded = _load(call, main_module)
     except ImportError as error:
