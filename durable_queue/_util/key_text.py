@@ -90,9 +90,14 @@ def _value_in_dotenv(text: str) -> str | None:
     if not values:
         return None
     # Otherwise a key would be dropped in silence, and it may be the newest.
-    if len(values) > 1 or any(_KEY.fullmatch(entry.original.string.strip()) for entry in entries):
+    if len(values) > 1 or any(_has_only_keys(entry.original.string) for entry in entries):
         raise ValueError(f"it has keys in several places; set {VARIABLE} once, with all keys, newest first")
     return values.pop()
+
+
+def _has_only_keys(text: str) -> bool:
+    words = [word for _, word in _words(text)]
+    return bool(words) and all(map(_KEY.fullmatch, words))
 
 
 def _words(text: str) -> Iterator[tuple[int, str]]:

@@ -97,6 +97,7 @@ def test_only_a_dotenv_file_needs_its_library(monkeypatch):
         ([f"A=1\n\nDURABLE_QUEUE_KEY={OLD},$horse"], ValueError, "key 2 is not 44 characters"),
         ([f"# keys\nhorse={OLD}"], ValueError, r"\(line 2\); .* a .env file that sets DURABLE_QUEUE_KEY"),
         ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}"], ValueError, "set DURABLE_QUEUE_KEY once"),
+        ([f"DURABLE_QUEUE_KEY={NEW},\n{OLD}, # May"], ValueError, "set DURABLE_QUEUE_KEY once"),
         ([f"{NEW}\nDURABLE_QUEUE_KEY={OLD}"], ValueError, "set DURABLE_QUEUE_KEY once"),
         ([f"# Schlüssel\n{OLD}".encode("cp1252")], ValueError, "its encoding is not UTF-8 or UTF-16"),
     ],
