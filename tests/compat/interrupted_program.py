@@ -10,7 +10,7 @@ from pkgutil import resolve_name
 from consuming_program import queue_at, storage_at
 
 import durable_queue
-from durable_queue import RetryAfter, TaskContext, task
+from durable_queue import RetryAfter, TaskContext, TaskFailedError, task
 from durable_queue.encryption import Keys
 
 calls, caught = [], []
