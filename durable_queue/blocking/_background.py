@@ -47,7 +47,7 @@ _POLLS_PER_LOOK = 4
 
 @cache
 def background_worker(database: Path) -> BackgroundWorker | None:
-    """Return the part of this process as the worker of a file; None if it was started by hand or by release 0.7.0."""
+    """Return the part of this process as the worker of a file; None if it was started by hand."""
     command = WorkerCommand.take_own(database)
     return None if command is None else BackgroundWorker(command)
 

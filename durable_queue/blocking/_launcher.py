@@ -34,6 +34,7 @@ from durable_queue.errors import DurableQueueError, QueueInUseError
 from durable_queue.storage import ForwardingStorage, QueueStorage
 from durable_queue.tasks import StoredTask
 from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
 
 logger = logging.getLogger("durable_queue")
 
@@ -240,6 +241,11 @@ class Launch:
 def dismiss(database: Path, find_holder: Callable[[], Consumer | None], grace: timedelta | None) -> bool:
     """Carry out `stop_worker`."""
     state = WorkerState(database)
+    try:
+        find_holder()
+    except QueueInUseError:
+        # The storage does not open while a worker of an earlier release runs, and its error sends the user here.
+        find_holder = FileConsumerLock(str(database)).holder
 
     def must_wait_for_holder() -> bool:
         holder, facts = state.reread_holder(find_holder())
@@ -269,8 +275,8 @@ def _has_worker(state: WorkerState, find_holder: Callable[[], Consumer | None]) 
         # The note is missing for a moment, just after the lock was taken and just before it is released.
         threading.Event().wait(_POLL_SECONDS)
     raise QueueInUseError(
-        f"the tasks are run by {holder}, which takes no stop request: it was started by hand, as a service, or by a "
-        "release before 0.8.0; end that process instead"
+        f"the tasks are run by {holder}, which takes no stop request: it was probably started by hand or as a "
+        "service; end that process instead"
     )
 
 

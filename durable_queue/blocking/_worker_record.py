@@ -5,8 +5,6 @@ when it has loaded more files. The record stays when the lock is released, becau
 the lock. So the record alone does not show that its worker is still there.
 
 Each further line is a `Mark` with the id of a record. Workers and callers append them.
-
-Release 0.8.0 writes no record.
 """
 
 from __future__ import annotations

@@ -14,8 +14,6 @@ It also counts as a report, because the callers that are waiting came before the
 
 **The facts** of a worker are in its note in the consumer lock. Any other consumer has none.
 `_worker_record` has what a worker publishes about its files.
-
-Release 0.7.0 knows only the turn and the reports.
 """
 
 from __future__ import annotations

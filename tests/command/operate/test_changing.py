@@ -12,6 +12,7 @@ from tests.command.operate.support import (
     DEADLINE,
     Mail,
     cancelled_mail,
+    execute,
     nightly,
     states,
     store,
@@ -172,6 +173,7 @@ def test_a_file_is_not_migrated_under_an_older_consumer(cli):
     from filelock import FileLock  # noqa: PLC0415 - the import warns where the Windows check hides fcntl
 
     store_earlier_release()
+    execute("PRAGMA journal_mode = WAL")
     before = Path("q.db").read_bytes()
     # The claim of release 0.1 is this lock, without a note.
     with FileLock("q.db.lock"):
@@ -182,7 +184,7 @@ def test_a_file_is_not_migrated_under_an_older_consumer(cli):
             "purge q.db --older-than 0 --compact",
         ):
             refused = cli(line)
-            assert (refused.status, "stop or upgrade" in refused.err) == (3, True)
+            assert (refused.status, "stop that program" in refused.err) == (3, True)
         assert all("cannot be asked" in cli(line).out for line in ("why q.db", "why q.db pending"))
         assert "In use by another process" in cli("list q.db").out
     assert Path("q.db").read_bytes() == before

@@ -88,7 +88,7 @@ DIES = """
     from durable_queue_sqlite import SqliteQueueStorage
     from durable_queue_sqlite._file import opening
 
-    def migrate(database, path, migrate=opening.migrate):
+    def migrate(database, path, migrate=opening.migrate, **options):
         commits = []
 
         def trace(statement):
@@ -98,7 +98,7 @@ DIES = """
                 commits.append(statement)
 
         database.set_trace_callback(trace)
-        migrate(database, path)
+        migrate(database, path, **options)
         os._exit(0)
 
     opening.migrate = migrate

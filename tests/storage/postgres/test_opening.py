@@ -17,7 +17,7 @@ from tests.helpers.support import Work
 from tests.helpers.waiting import eventually
 from tests.storage.postgres.old_schemas import make_old_schema
 
-RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08", 3: "9b9c8141129edb97"}
+RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08", 3: "9b9c8141129edb97", 4: "d54f6aab0a27844c"}
 ALL_VERSIONS = [(version,) for version in RELEASED]
 
 

@@ -1,8 +1,5 @@
 """What the release d8ad652 stored opens whole and runs on. ``data/make_dump.py`` tells how each task came about."""
 
-import asyncio
-import json
-import platform
 import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -14,16 +11,12 @@ import pytest
 from durable_queue import (
     DependencyFailurePolicy,
     DurableQueue,
-    FakeQueueClock,
     ManualGate,
-    QueueInUseError,
     RetryPolicy,
     TaskStatus,
 )
 from durable_queue.testing import advance, run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.helpers.earlier_releases import packages_of
-from tests.storage.sqlite.support import execute, start_python
 
 pytestmark = pytest.mark.medium
 
@@ -209,86 +202,3 @@ async def test_a_schedule_without_a_time_is_planned(started, clock, calls):
     calls.clear()
     await advance(started, clock, MINUTE)
     assert calls == [("nightly", 1)]
-
-
-CONSUMER = """
-    import asyncio, sys
-    sys.path.insert(0, sys.argv[1])
-    import attrs
-    from durable_queue import DurableQueue
-    from durable_queue_sqlite import SqliteQueueStorage
-
-    @attrs.frozen
-    class Job:
-        task_type = "job"
-        name: str
-
-    async def main():
-        done = asyncio.Event()
-
-        async def handle(task, context):
-            if task.name == "before":
-                print(context.task_id, flush=True)
-                await asyncio.to_thread(input)
-            elif task.name == "new":
-                await queue.enqueue(Job("after"))
-            else:
-                done.set()
-            return task.name
-
-        async with SqliteQueueStorage(sys.argv[2]) as storage:
-            queue = DurableQueue(storage)
-            queue.register(Job, handle)
-            async with queue:
-                await queue.enqueue(Job("before"))
-                await asyncio.wait_for(done.wait(), 30)
-
-    asyncio.run(main())
-"""
-
-
-@pytest.fixture(scope="module")
-def release():
-    return packages_of("d8ad652")
-
-
-@pytest.mark.slow
-async def test_its_consumer_runs_on_while_the_file_is_migrated(release, path):
-    """S10.10: it ends the running task, runs one that this release enqueues, and still enqueues itself."""
-    column = "SELECT name FROM pragma_table_info('tasks') WHERE name = 'started_at'"
-    with start_python(CONSUMER, release, path) as consumer:
-        running = consumer.stdout.readline().strip()
-        assert running, consumer.stderr.read()
-        assert not execute(path, column)
-        async with SqliteQueueStorage(path) as storage:
-            assert execute(path, column)
-            queue = DurableQueue(storage)
-            queue.register(Job)
-            await queue.enqueue(Job("new"), depends_on=[running])
-
-            assert consumer.communicate("\n", timeout=40) == ("", "")
-            ended = [(task.result, task.attempts, task.started_at) for task in await storage.get_all()]
-    assert ended == [("before", 1, None), ("new", 1, None), ("after", 1, None)]
-
-
-async def test_its_consumer_takes_no_request_and_a_standby_follows_it(release, path):
-    """S19.4: what a killed caller has left in the lock file is not taken for that consumer."""
-    note = {"pid": 2**30, "host": platform.node(), "since": "2030-01-01", "program": "", "borrowed": True}
-    path.with_suffix(".db.lock").write_text(json.dumps(note))
-    clock = FakeQueueClock()
-    with start_python(CONSUMER, release, path) as consumer:
-        running = consumer.stdout.readline().strip()
-        async with (
-            SqliteQueueStorage(path) as storage,
-            DurableQueue(storage, clock=clock, standby=True) as queue,
-        ):
-            calling = asyncio.create_task(queue.cancel(running))
-            while not (await asyncio.wait([calling], timeout=0.01))[0]:
-                clock.advance(MINUTE)
-            with pytest.raises(QueueInUseError, match=r"unknown process .* too old"):
-                await calling
-            consumer.kill()
-            waiting = asyncio.create_task(queue.wait(running))
-            await asyncio.to_thread(consumer.wait)
-            await advance(queue, clock, MINUTE / 60)
-            assert (await waiting).last_failure.error_type == "TaskInterruptedError"

@@ -161,7 +161,7 @@ async def test_a_newer_file_left_by_a_crash_is_left_alone(path, tmp_path):
 async def test_a_failure_after_the_file_was_opened_closes_it(path, tmp_path, monkeypatch):
     """S10.10: no descriptor is left while somebody still looks at the error."""
 
-    def fail(*_):
+    def fail(*_, **__):
         raise sqlite3.OperationalError("injected")
 
     monkeypatch.setattr(opening, "migrate", fail)
