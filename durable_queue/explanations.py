@@ -8,7 +8,6 @@ from enum import Enum
 
 import attrs
 
-from durable_queue._compat.records import state_of, unpickle
 from durable_queue.retry import attempts_text
 from durable_queue.tasks import TaskFailure, TaskStatus
 
@@ -18,7 +17,6 @@ __all__ = ["Explanation", "ExplanationReason", "GroupExplanation", "ReasonKind"]
 class ReasonKind(Enum):
     """What a task waits for, or what ended it."""
 
-    # These pass between processes, and an earlier release cannot read an explanation with a kind that it lacks.
     DEPENDENCY = "dependency"
     """It waits for other tasks; or one of them has ended it."""
     HELD = "held"
@@ -74,7 +72,7 @@ class ExplanationReason:
         is_for_key: for `LIMIT` and `RATE` whether it counts for each key of `limit_by`.
         is_for_turn: for `DEPENDENCY` whether the first of `task_ids` only has to come before this task's turn.
         is_for_output: for `DEPENDENCY` whether this task takes the output of the first of `task_ids`.
-        storage_fault: for `STORAGE` what is wrong, as in `QueueHealth`; None from a consumer of an earlier release.
+        storage_fault: for `STORAGE` what is wrong, as in `QueueHealth`.
         is_for_task: for `STORAGE` whether the write that fails is this task's own claim or outcome. Other tasks may
             run meanwhile.
         is_for_standby: for `QUEUE_IDLE` whether the queue is a standby, which has not taken over yet.
@@ -107,9 +105,6 @@ class ExplanationReason:
     restarts_after: tuple[str, ...] = ()
     error_type: str | None = None
 
-    __getstate__ = state_of
-    __setstate__ = unpickle
-
 
 @attrs.frozen(kw_only=True)
 class Explanation:
@@ -131,8 +126,7 @@ class Explanation:
         why_unanswered: then who the consumer is, and why there is no answer; otherwise None.
         storage_fault: then what is wrong with the storage, as in `QueueHealth`, if the question or the consumer's last
             write has failed; otherwise None.
-        updated_at: when its record last changed; for a task that has ended, when it did. None if a consumer of an
-            earlier release has answered: the fields below then have their defaults, whatever is stored.
+        updated_at: when its record last changed; for a task that has ended, when it did.
         attempts: how many attempts have begun.
         max_attempts: how many it may have, as in `RetryPolicy`.
         expires_at: when it is cancelled unless an attempt starts before; None if it cannot expire, or no longer can.
@@ -152,11 +146,9 @@ class Explanation:
         would_pass: the id of the first failed task with `in_order` that a retry of this task alone would outdate.
         stops_group: whether it has ``in_order="strict"`` and has failed, so that the later such tasks wait for it.
         short: a text of at most 40 characters for a label, without ids, such as "Failed" or "Retrying in 8 s". Behind
-            an older task of its key or its order, it says what that task waits for. Empty in a pickle of an earlier
-            release. Not compared.
+            an older task of its key or its order, it says what that task waits for. Not compared.
     """
 
-    # An earlier release ignores the fields that it lacks, and sends none of them: a new field needs a default.
     task_id: str
     task_type: str
     status: TaskStatus
@@ -169,9 +161,9 @@ class Explanation:
     steps: tuple[str, ...] = ()
     is_unanswered: bool = False
     why_unanswered: str | None = None
-    updated_at: datetime | None = None
-    attempts: int = 0
-    max_attempts: int = attrs.field(default=0, repr=attempts_text)
+    updated_at: datetime
+    attempts: int
+    max_attempts: int = attrs.field(repr=attempts_text)
     expires_at: datetime | None = None
     cancel_requested: bool = False
     skipped: bool = False
@@ -189,9 +181,6 @@ class Explanation:
     is_passed: bool = False
     would_pass: str | None = None
     stops_group: bool = False
-
-    __getstate__ = state_of
-    __setstate__ = unpickle
 
     def __str__(self) -> str:
         return self.sentence

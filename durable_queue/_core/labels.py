@@ -1,4 +1,4 @@
-"""The wording of `Explanation.short`. The asking queue makes it, because a consumer may be of an earlier release."""
+"""The wording of `Explanation.short`."""
 
 from __future__ import annotations
 

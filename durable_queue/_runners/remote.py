@@ -264,11 +264,6 @@ def dump_result(value: object, dumps: Dumps) -> bytes:
 class _PickledError:
     """An exception with its causes, in a form that can always be pickled and unpickled."""
 
-    # Defaults of the class, because a cluster may hold the outcome of an earlier release.
-    _links: Mapping[str, _PickledError] = {}
-    _members: tuple[_PickledError, ...] = ()
-    _suppresses_context = False
-
     def __init__(
         self, error: BaseException, dumps: Dumps, seen: dict[int, _PickledError], depth: int
     ) -> None:
@@ -280,6 +275,8 @@ class _PickledError:
         self._whole = _pickled(error, dumps)
         self._attributes = {name: _pickled(value, dumps) for name, value in vars(error).items()}
         self._suppresses_context = error.__suppress_context__
+        self._links: Mapping[str, _PickledError] = {}
+        self._members: tuple[_PickledError, ...] = ()
         if depth < MAX_CAUSES:
             links = {"__cause__": error.__cause__, "__context__": error.__context__}
             self._links = {name: pickled(other) for name, other in links.items() if other is not None}

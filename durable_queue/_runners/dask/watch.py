@@ -473,7 +473,7 @@ class Watch:
     async def _collect(self, call: Call, future: Any) -> None:
         """Store the outcome of a future. Not to be cancelled alone: a client fetches results in shared requests."""
         try:
-            data = await future
+            data, progress = await future
         except Exception as error:  # noqa: BLE001 - such as KilledWorker; the handler's own come as values
             if call.future is future and future.status == "error":
                 self._fail(call, error)
@@ -481,7 +481,7 @@ class Watch:
                 self._is_broken = True
                 self._wake.set()
             return
-        value, progress = unpack_outcome(data)
+        value = unpack_outcome(data)
         if progress is not None:
             await self._show_progress(call, *progress)
         if isinstance(value, RemoteError):
