@@ -1,7 +1,7 @@
 """The exclusive lock on the file beside a database.
 
-Releases up to 0.6.0 take it with filelock, which calls `flock` on POSIX. We call `flock` ourselves there, because
-importing filelock adds an audit hook. That hook slows the whole program, and refuses a fork while another thread forks.
+Windows takes it with filelock. On POSIX we call `flock` ourselves, because importing filelock adds an audit hook. That
+hook slows the whole program, and refuses a fork while another thread forks.
 """
 
 import errno

@@ -119,6 +119,10 @@ def script(_queue):
     return {"results": list(results), "calls": calls}
 
 
+def plan(_queue):
+    return str(durable_queue.plan([plain_square.bind(n) for n in range(4)], sys.argv[1]))
+
+
 die_in_run = run = die_in_run_each = run_each = script
 
 if __name__ == "__main__":

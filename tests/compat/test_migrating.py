@@ -10,9 +10,11 @@ import pytest
 
 from durable_queue import BlockingQueue, QueueInUseError, StorageError
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteEnqueuer, SqliteQueueStorage
+from durable_queue_sqlite._sql.schema import MIGRATIONS
 from tests.blocking.tools import Tool
 from tests.compat.consuming_program import queue_at, upload
 from tests.compat.releases import run_program, since
+from tests.helpers.platforms import needs_posix
 from tests.helpers.waiting import until
 from tests.storage.sqlite.earlier_program import earlier_program
 from tests.storage.sqlite.support import execute
@@ -125,3 +127,44 @@ def test_stop_worker_ends_a_background_worker_that_keeps_the_file_from_opening(s
             assert len(queue.get_tasks()) == 1
     finally:
         stay.unlink()
+
+
+@needs_posix
+def test_a_background_worker_restarts_into_this_release(source_of, tmp_path):
+    """S13.21: the worker gives up the consumer lock before it starts its command, so its successor can migrate."""
+    tool, installed = Tool(tmp_path), tmp_path / "installed"
+    tool.edit()
+    installed.symlink_to(source_of("0.9.0"))
+
+    def add(name, packages):
+        environment = os.environ | {"PYTHONPATH": str(packages)}
+        subprocess.run([sys.executable, tool.script, "add", name], env=environment, check=True)
+
+    (tmp_path / "stay-first").touch()
+    try:
+        add("first", installed)
+        until(tool.runs)
+        installed.unlink()
+        installed.symlink_to(source_of("this"))
+        tool.edit()
+        add("second", source_of("0.9.0"))
+    finally:
+        (tmp_path / "stay-first").unlink()
+
+    runs = until(tool.runs, lambda runs: len(runs) == 2)
+    assert [run[:2] for run in runs] == [("first", 1), ("second", 2)]
+    assert execute(tool.database, "PRAGMA user_version") == [(len(MIGRATIONS),)]
+
+
+def test_plan_reads_an_unfinished_run_and_migrates_nothing(source_of, tmp_path):
+    """S10.10."""
+    path = tmp_path / "queue.db"
+    run_program("interrupted_program.py", source_of("0.9.0"), path, [], "die_in_run")
+
+    earlier, present = (
+        run_program("interrupted_program.py", source_of(release), path, [], "plan")
+        for release in ("0.9.0", "this")
+    )
+
+    assert present == earlier
+    assert execute(path, "PRAGMA user_version") == [(8,)]

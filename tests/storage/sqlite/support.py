@@ -154,6 +154,11 @@ def run_python(code, *arguments, within=()):
 def undo_migrations(path, version, prefix=""):
     for statement in reversed([one for step in schema.MIGRATIONS[version:] for one in step]):
         verb, kind, name, *rest = statement.split()
+        if verb == "DROP":
+            made = [one for step in schema.MIGRATIONS for one in step if f"CREATE {kind} {rest[-1]} " in one]
+            for one in made:
+                execute(path, schema._PREFIXED[one] if prefix else one)
+            continue
         undo = (
             f"DROP {kind} {prefix}{name}"
             if verb == "CREATE"
