@@ -87,3 +87,16 @@ def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):
     if found != expected:
         expected = computed_by("0.8.0", "pinned_batches", "stored_entries")
     assert found == expected
+
+
+@pytest.mark.medium
+def test_the_objects_of_the_library_have_the_digests_of_0_9_0(monkeypatch):
+    """S29.20: a digest must not change because a class or function of the library has moved."""
+    monkeypatch.syspath_prepend(PINNED)
+    expected = json.loads((PINNED / "library.json").read_text())
+
+    found = importlib.import_module("pinned_library").stored_digests()
+
+    if found != expected:
+        expected = computed_by("0.9.0", "pinned_library", "stored_digests")
+    assert found == expected
