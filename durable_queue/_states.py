@@ -11,8 +11,6 @@ from typing import Any
 
 import attrs
 
-from durable_queue._compat.records import state_of, unpickle
-from durable_queue._util.exports import set_module
 from durable_queue.clock import SystemQueueClock
 from durable_queue.tasks import format_instant
 
@@ -84,9 +82,6 @@ class Consumer:
     is_confirmed: bool = True
     storage_fault: str | None = None
     is_stopping: bool = attrs.field(default=False, eq=False, repr=False)
-
-    __getstate__ = state_of
-    __setstate__ = unpickle
 
     @classmethod
     def of_this_process(cls, *, is_borrowed: bool = False) -> "Consumer":
@@ -191,7 +186,3 @@ class DeadReason(Enum):
     """It had not started by its expiry time, or had not succeeded by its `try_until`."""
     DEPENDENCY = "dependency"
     """A child did not complete, or a dependency did not and the policy is `fail`."""
-
-
-set_module("durable_queue.letters", DeadReason)
-set_module("durable_queue.health", Consumer, Outage, RunState, Survey)

@@ -7,7 +7,6 @@ from typing import Any
 
 import attrs
 
-from durable_queue._compat.records import state_of, unpickle
 from durable_queue._util import json_text
 from durable_queue._util.json_text import JsonText, optional_text
 from durable_queue.errors import DurableQueueError
@@ -115,9 +114,6 @@ class TaskRetryScheduled(TaskEvent):
     next_attempt_at: datetime
     duration: timedelta | None = None
     try_until: datetime | None = None
-
-    __getstate__ = state_of
-    __setstate__ = unpickle
 
 
 @attrs.frozen(kw_only=True)

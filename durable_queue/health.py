@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import attrs
 
@@ -20,33 +20,14 @@ __all__ = [
     "DeadLetter",
     "DeadReason",
     "DrainResult",
-    "Explanation",
-    "ExplanationReason",
-    "GroupExplanation",
     "Outage",
     "ProgressReport",
     "QueueHealth",
-    "ReasonKind",
     "RecoveryReport",
     "ReplayResult",
     "RunState",
     "Survey",
 ]
-
-if TYPE_CHECKING:
-    from durable_queue.explanations import Explanation, ExplanationReason, GroupExplanation, ReasonKind
-else:
-
-    def __getattr__(name: str) -> object:
-        # Earlier releases had the classes of explanations here. Most programs never load them.
-        if name not in __all__:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        from durable_queue import explanations  # noqa: PLC0415
-
-        return getattr(explanations, name)
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__} - {"TYPE_CHECKING", "__dir__", "__getattr__"})
 
 
 @attrs.frozen(kw_only=True)

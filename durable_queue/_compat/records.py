@@ -8,8 +8,6 @@ from __future__ import annotations
 import re
 from typing import Any
 
-import attrs
-
 from durable_queue.errors import PAYLOAD_NOTE, FailureKind
 
 _EARLIER_PAYLOAD_TRACE = (
@@ -55,16 +53,3 @@ def guess_has_turn_time(task: Any, user: Any) -> bool:
     """Whether an input seems to have its time from a task that needs it, if the adapter drops the facts of calls."""
     at = task.next_attempt_at
     return task.call_form is None and at is not None and at == user.next_attempt_at
-
-
-def state_of(record: Any) -> dict[str, Any]:
-    """Return what a pickle of a record holds. attrs adds no ``__getstate__`` to a class that uses `unpickle`."""
-    return attrs.asdict(record, recurse=False)
-
-
-def unpickle(record: Any, state: dict[str, Any]) -> None:
-    """Fill a record from a pickle; fields that were added since take their defaults."""
-    for field in attrs.fields(type(record)):
-        value = state.get(field.name, field.default)
-        is_made = field.name not in state and hasattr(value, "factory")
-        object.__setattr__(record, field.name, value.factory() if is_made else value)

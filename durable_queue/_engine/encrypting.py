@@ -1,28 +1,103 @@
-"""What the engine asks about keys, whether or not its queue has any."""
+"""What the engine asks about keys, whether or not its queue has any. `durable_queue.encryption` has the answers."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import Any, Protocol
 
+from durable_queue._util.json_text import JsonText
+from durable_queue.capabilities import Request
 from durable_queue.errors import DecryptionError
 from durable_queue.storage import QueueStorage, StoredStep
 from durable_queue.storage._boundary import StorageBoundary
-from durable_queue.tasks import StoredTask, effect_key
-
-if TYPE_CHECKING:
-    from durable_queue.encryption import Keys
-    from durable_queue.encryption._cipher import MarkerCipher
-    from durable_queue.encryption._storage import EncryptedStorage
+from durable_queue.tasks import StoredTask
 
 
-def encryption_layer(storage: QueueStorage, keys: Keys | None) -> EncryptedStorage | None:
-    """Return the layer that a queue with these keys puts in front of its storage; None without keys."""
-    if keys is None:
-        return None
-    from durable_queue.encryption import cipher_of  # noqa: PLC0415 - most programs have no keys
-    from durable_queue.encryption._storage import EncryptedStorage  # noqa: PLC0415 - as below
+class MarkerCipher(Protocol):
+    """Encrypts and decrypts the result of one marker. It can be pickled, for a handler in another process."""
 
-    return EncryptedStorage(storage, cipher_of(keys))
+    def encrypt(self, text: str) -> JsonText:
+        """Return the stored form of a result."""
+
+    def decrypt(self, stored: str, task_id: str) -> JsonText:
+        """Return a stored result; DecryptionError names the task."""
+
+
+class RequestCipher(Protocol):
+    """Encrypts and decrypts the JSON values of one request."""
+
+    @property
+    def request_id(self) -> str:
+        """The id that the request must be stored under."""
+
+    def encrypt(self, value: object, field: str) -> Any:
+        """Return the value that stands for the "arguments" or the "answer"."""
+
+    def decrypt(self, stored: object, field: str) -> Any:
+        """Return the value that `encrypt` was given."""
+
+
+class Rotation(Protocol):
+    """One batch of `reencrypt`."""
+
+    @property
+    def left(self) -> list[str]:
+        """What this batch could not move to the new key, in words."""
+
+    async def check(self, *, is_first: bool) -> None:
+        """Make sure that only the new key is current."""
+
+    async def rewrite_tasks(self, after: StoredTask | None) -> tuple[int, StoredTask | None]:
+        """Return how many of the next tasks were rewritten, and the last of them; None at the end."""
+
+    async def rewrite_results(self, after: str | None, body_of: Callable[[Request], str]) -> str | None:
+        """Rewrite the next steps, markers and requests; return where to go on, or None at the end."""
+
+    async def finish(self) -> None:
+        """Forget the retired keys."""
+
+
+class Encryption(Protocol):
+    """The keys of one queue."""
+
+    @property
+    def storage(self) -> QueueStorage:
+        """The application's storage, behind a wrapper that encrypts the writes and decrypts the reads."""
+
+    @property
+    def key_ids(self) -> list[str]:
+        """The ids of the keys, newest first."""
+
+    async def agree(self, *, as_consumer: bool = False) -> None:
+        """Choose the key for the next writes; EncryptionError if none will do."""
+
+    async def check_can_consume(self) -> None:
+        """Raise what `agree` would for a consumer, and write nothing."""
+
+    def error_of(self, task: StoredTask) -> DecryptionError | None:
+        """Return why a record does not decrypt."""
+
+    def marker_cipher(self, task: StoredTask) -> MarkerCipher:
+        """Return what encrypts the result of a task's marker."""
+
+    def encrypted_step(self, step: StoredStep) -> StoredStep:
+        """Return the stored form of a step."""
+
+    async def cipher_for_request(self, *, is_query: bool) -> RequestCipher | None:
+        """Return the cipher of a new request; None for a query that the consumer could not decrypt."""
+
+    def cipher_for_answer(self, request: Request, key_id: str) -> RequestCipher:
+        """Return the cipher of a request that is encrypted with one of `key_ids`."""
+
+    def rewritten_body(self, request: Request, *, is_query: bool) -> str:
+        """Return the body of a request that has contents, with no plain text or older key."""
+
+    @staticmethod
+    def without_contents(task: StoredTask) -> StoredTask:
+        """Return a record for a caller that has no key."""
+
+    def rotation(self, key_id: str) -> Rotation:
+        """Return one batch of the rotation to a key."""
 
 
 class Encrypting:
@@ -33,7 +108,7 @@ class Encrypting:
         layer: what encrypts and decrypts the records; None without keys.
     """
 
-    def __init__(self, storage: StorageBoundary, layer: EncryptedStorage | None) -> None:
+    def __init__(self, storage: StorageBoundary, layer: Encryption | None) -> None:
         self.layer = layer
         self._storage = storage
 
@@ -58,7 +133,7 @@ class Encrypting:
 
     def marker_cipher(self, task: StoredTask) -> MarkerCipher | None:
         """Return what encrypts the result of a task's marker; None without keys."""
-        return None if self.layer is None else self.layer.cipher.for_marker(task.type, effect_key(task))
+        return None if self.layer is None else self.layer.marker_cipher(task)
 
     def stored_step(self, step: StoredStep) -> StoredStep:
         """Return a step as it is stored."""

@@ -1,8 +1,5 @@
 """Public names of classes that are defined in private modules."""
 
-import sys
-from collections.abc import Callable
-
 
 def set_module(module: str, *classes: type) -> None:
     """Make reprs, tracebacks and pickles name the public module, so that the private one can move.
@@ -12,14 +9,3 @@ def set_module(module: str, *classes: type) -> None:
     """
     for one in classes:
         one.__module__ = module
-
-
-def former_names(module: str, *names: str) -> Callable[[str], object]:
-    """Return the `__getattr__` of a module that used to import these names of the package, and now loads them late."""
-
-    def look_up(name: str) -> object:
-        if name not in names:
-            raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        return getattr(sys.modules["durable_queue"], name)
-
-    return look_up

@@ -28,14 +28,14 @@ from durable_queue._engine.simulation import default_clock, simulation_of
 from durable_queue._loading import load_rest
 from durable_queue._options.enqueue import QueueEnqueueOptions, SharedOptions
 from durable_queue._own_storage import storage_at
+from durable_queue._states import RunState
 from durable_queue._util.checks import check_name, check_optional_delay
-from durable_queue._util.exports import former_names, set_module
+from durable_queue._util.exports import set_module
 from durable_queue._util.fork import Process
 from durable_queue._util.frames import without_our_frames
 from durable_queue.blocking._completions import each_of
 from durable_queue.blocking._events import BlockingSubscription as BlockingSubscription
 from durable_queue.blocking._exiting import (
-    EXIT_SECONDS,
     close_unclosed,
     end_if_idle,
     unclosed,
@@ -46,23 +46,18 @@ from durable_queue.blocking._loop_thread import LoopThread
 from durable_queue.calls import Call, TaskId
 from durable_queue.clock import Duration, QueueClock, SystemQueueClock
 from durable_queue.errors import DurableQueueError, QueueClosedError, QueueStateError
-from durable_queue.queue import DurableQueue, RunState, completions_of, engine_of
+from durable_queue.queue import DurableQueue, completions_of, engine_of
 from durable_queue.serialization import Task
 from durable_queue.storage import QueueStorage
 from durable_queue.tasks import StoredTask
 
 __all__ = ["BlockingQueue", "BlockingSubscription"]
 
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, "ProgressReport", "QueueEvent")
 
 P = ParamSpec("P")
 T = TypeVar("T")
 _Task = TypeVar("_Task", bound=Task)
 _Event = TypeVar("_Event", bound="durable_queue.QueueEvent")
-
-LAST_SECONDS = EXIT_SECONDS
-"""The name of `EXIT_SECONDS` in an earlier release."""
 
 
 @overload

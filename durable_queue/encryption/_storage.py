@@ -13,7 +13,7 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 import attrs
 
-from durable_queue._caching.entries import UnderEveryKey
+from durable_queue._core.forgetting import UnderEveryKey
 from durable_queue._util.json_text import JsonText
 from durable_queue.encryption import _agreement as agreement
 from durable_queue.encryption import _records as records

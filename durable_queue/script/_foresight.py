@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from durable_queue._engine.caching.cache import Cache, Foreseen
+from durable_queue._engine.caching import foresight
+from durable_queue._engine.caching.foresight import Foreseen
+from durable_queue._engine.caching.lookups import Lookups
 from durable_queue.script._marks import LIST
 from durable_queue.script._stored_run import has_finished
 from durable_queue.storage._ordering import dependencies_first
@@ -13,7 +15,7 @@ from durable_queue.tasks import StoredTask, TaskStatus
 _DONE = Foreseen()
 
 
-async def foresee(tasks: Mapping[str, StoredTask], cache: Cache) -> dict[str, Foreseen | None]:
+async def foresee(tasks: Mapping[str, StoredTask], lookups: Lookups) -> dict[str, Foreseen | None]:
     """Return by id what each task of a run would find; None for a task that waits for a function to run.
 
     A hit gives its result to the tasks that take its output, so a chain of hits is followed to its end.
@@ -35,7 +37,7 @@ async def foresee(tasks: Mapping[str, StoredTask], cache: Cache) -> dict[str, Fo
             found[task_id] = _DONE
         elif all(id_ in results or tasks[id_].status.is_terminal for id_ in dependencies[task_id]):
             taken = {id_: results[id_] for id_ in task.output_ids if id_ in results}
-            seen = await cache.foresee(task, taken if task.takes_outputs else None)
+            seen = await foresight.foresee(lookups, task, taken if task.takes_outputs else None)
             if seen.entry in first_calls:
                 seen = first_calls[seen.entry]
             else:

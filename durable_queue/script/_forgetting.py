@@ -8,8 +8,8 @@ from types import ModuleType
 from typing import Any, Self
 
 from durable_queue._engine import notices
-from durable_queue._engine.cached_calls import entry_names
-from durable_queue._engine.methods.forgetting import calls_among, names_for
+from durable_queue._engine.caching.calls import entry_names
+from durable_queue._engine.caching.forgetting import calls_among, names_for
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._own_storage import reader_of
 from durable_queue.calls import Call

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import Any
 
-from durable_queue._engine.caching.cache import Foreseen
+from durable_queue._engine.caching.foresight import Foreseen
 from durable_queue._engine.caching.sentences import listed
 from durable_queue._operator.display import visible
 from durable_queue.calls import Call

@@ -15,7 +15,7 @@ from functools import cached_property
 
 import attrs
 
-from durable_queue._engine.caching.cache import Comparison
+from durable_queue._engine.caching.foresight import Comparison
 from durable_queue._engine.caching.sentences import listed
 from durable_queue._operator.display import describe_count
 from durable_queue.script import _messages as messages

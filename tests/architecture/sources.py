@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ast
-import re
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -28,13 +27,6 @@ PUBLIC_MODULES = {
     name for name in MODULES if "._" not in name and not name.startswith("durable_queue.django.")
 }
 NEED_EXTRAS = {f"durable_queue.{name}" for name in ("dask", "django", "postgres", "telemetry", "web")}
-
-_RELEASED = Path(__file__).with_name("released_names.txt").read_text("utf-8")
-RELEASED = {
-    module: names.split()
-    for module, names in re.findall(r"^([\w.]+):\n((?: .*\n)+)", _RELEASED, re.MULTILINE)
-}
-"""The names that each public module had in any release."""
 
 
 @cache

@@ -20,15 +20,15 @@ from durable_queue._caching.code.definitions import (
     is_hash_of_attrs,
     marks_of,
     members_of,
-    name_in_digests,
 )
+from durable_queue._caching.code.library_names import module_in_digests
 from durable_queue._caching.code.reach import reach_of
 from durable_queue._caching.code.scope import Scope
 from durable_queue._caching.code.values import Describer, is_setting
 from durable_queue._caching.code.variables import all_globals_of, look_up, names_in_environment, reads_of
 from durable_queue._caching.code.walk import Walk
-from durable_queue._caching.files import paths_among
-from durable_queue._caching.objects import is_a, lineage_of, module_of, module_of_function, name_of
+from durable_queue._util.held_paths import paths_among
+from durable_queue._util.objects import is_a, lineage_of, module_of, module_of_function, name_of
 from durable_queue.calls import Declaration
 
 
@@ -99,7 +99,7 @@ class EarlierCode(Walk):
 def _describe_function(function: FunctionType, scope: Scope) -> Description:
     code, read = function.__code__, tuple(_variables_of(function, scope))
     if not scope.has_function(function):
-        module = name_in_digests(module_of_function(function))
+        module = module_in_digests(module_of_function(function), code.co_qualname)
         return f"function {module} {code.co_qualname}", (*marks_of(function), *read)
     if is_hash_of_attrs(code):
         return "hash of attrs", ()
@@ -117,7 +117,7 @@ def _describe_function(function: FunctionType, scope: Scope) -> Description:
 def _describe_class(kind: type, scope: Scope) -> Description:
     module, name = module_of(kind), name_of(kind)
     if module not in scope:
-        return f"class {name_in_digests(module)} {name}", ()
+        return f"class {module_in_digests(module, name)} {name}", ()
     members = tuple(members_of(kind))
     annotations = annotations_of(kind, scope.homes.values(), scope)
     return f"class {name}", (type(kind), lineage_of(kind)[1:], annotations, members)

@@ -15,9 +15,10 @@ from typing import Any
 
 from durable_queue._caching.code.instructions import steps_of
 from durable_queue._caching.code.labels import LongLabel
+from durable_queue._caching.code.library_names import module_in_digests
 from durable_queue._caching.code.scope import Scope
 from durable_queue._caching.code.variables import Variable, variables_of
-from durable_queue._caching.objects import (
+from durable_queue._util.objects import (
     attributes_of,
     body_of,
     imported,
@@ -28,7 +29,6 @@ from durable_queue._caching.objects import (
     module_of_function,
     name_of,
 )
-from durable_queue._compat.modules import FORMER_NAMES
 
 Description = tuple[str | bytes | LongLabel, tuple[Any, ...]]
 """A label, and the values that are described in their turn."""
@@ -51,7 +51,7 @@ def describe_function(function: FunctionType, scope: Scope) -> Description:
     """Describe a function, without the values that `named_parts_of` gives."""
     code = function.__code__
     if not scope.has_function(function):
-        return f"function {_library(module_of_function(function))} {code.co_qualname}", marks_of(function)
+        return f"function {_in_library(module_of_function(function), code.co_qualname)}", marks_of(function)
     if is_hash_of_attrs(code):
         return "hash of attrs", ()
     defaults: tuple[object, ...] = (function.__defaults__, tuple((function.__kwdefaults__ or {}).items()))
@@ -70,7 +70,7 @@ def describe_class(kind: type, scope: Scope) -> Description:
     """Describe a class, without the values that `named_parts_of` gives. The order of the methods does not count."""
     module, name = module_of(kind), name_of(kind)
     if module not in scope:
-        return f"class {_library(module)} {name}", ()
+        return f"class {_in_library(module, name)}", ()
     members = tuple(member for member in members_of(kind) if member[0].endswith("_"))
     annotations = annotations_of(kind, [attributes_of(sys.modules.get(module))], scope)
     return f"class {name}", (type(kind), lineage_of(kind)[1:], annotations, members)
@@ -107,14 +107,9 @@ def marks_of(function: FunctionType) -> tuple[object, ...]:
     return tuple(vars(function).get(name) for name in ("__wrapped__", "bind"))
 
 
-def name_in_digests(module: str) -> str:
-    """Return the name of a module as digests have it. A module of ours keeps that name when it moves."""
-    return FORMER_NAMES.get(module, module)
-
-
-def _library(module: str) -> str:
-    """Leave out the module within a package, since a new version may move a class, as Python 3.13 has moved `Path`."""
-    return name_in_digests(module).partition("._")[0]
+def _in_library(module: str, name: str) -> str:
+    """Return the public module and the name. A new version may move a class, as Python 3.13 has moved `Path`."""
+    return f"{module_in_digests(module, name).partition('._')[0]} {name}"
 
 
 def is_hash_of_attrs(code: CodeType) -> bool:

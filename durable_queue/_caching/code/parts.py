@@ -24,8 +24,8 @@ from durable_queue._caching.code.scope import Scope
 from durable_queue._caching.code.variables import Place, Variable, environment_passed_on
 from durable_queue._caching.code.walk import Walk
 from durable_queue._caching.names import INSTANCE, OWN_CODE
-from durable_queue._caching.objects import attributes_of, inherited, is_a, module_of, name_of
 from durable_queue._util.json_text import SCALARS
+from durable_queue._util.objects import attributes_of, inherited, is_a, module_of, name_of
 
 PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 

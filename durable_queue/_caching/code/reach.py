@@ -17,7 +17,8 @@ from typing import Any, NamedTuple
 from durable_queue._caching.code.instructions import joined_names_of, words_of
 from durable_queue._caching.code.scope import Scope
 from durable_queue._caching.code.variables import variables_of
-from durable_queue._caching.objects import (
+from durable_queue._util.json_text import SCALARS
+from durable_queue._util.objects import (
     attributes_of,
     body_of,
     is_a,
@@ -27,7 +28,6 @@ from durable_queue._caching.objects import (
     module_of,
     module_of_function,
 )
-from durable_queue._util.json_text import SCALARS
 from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 
 _WRAPPERS = (

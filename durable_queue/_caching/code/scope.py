@@ -11,7 +11,8 @@ from pathlib import PurePath
 from types import FunctionType, MethodType
 from typing import Any
 
-from durable_queue._caching.objects import (
+from durable_queue._caching.code.library_names import OUR_PACKAGES
+from durable_queue._util.objects import (
     attributes_of,
     cells_of,
     inherited,
@@ -24,7 +25,6 @@ from durable_queue._caching.objects import (
 )
 from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 
-_OUR_PACKAGES = ("durable_queue", "durable_queue_sqlite")
 _FOLDERS_OF_LIBRARIES = {"site-packages", "dist-packages"}
 _STANDARD_LIBRARY = PurePath(getattr(os, "__file__", "")).parent
 
@@ -86,7 +86,7 @@ class Scope:
         if module in self.homes:
             return True
         package = module.partition(".")[0]
-        if package in _OUR_PACKAGES:
+        if package in OUR_PACKAGES:
             return False
         # A frozen program has its libraries in the same folder as its own modules.
         return package in self._packages or (not getattr(sys, "frozen", False) and _is_of_user(module, file))

@@ -41,8 +41,7 @@ from durable_queue._caching.code.definitions import (
 )
 from durable_queue._caching.code.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
 from durable_queue._caching.code.scope import Scope
-from durable_queue._caching.objects import (
-    FROZEN_DICT,
+from durable_queue._util.objects import (
     attributes_of,
     has_hidden_state,
     inherited,
@@ -96,7 +95,7 @@ class Describer:
         order: a key for the members of a set that is the same in every process.
     """
 
-    _mappings: tuple[type, ...] = (OrderedDict, dict, MappingProxyType, *FROZEN_DICT)
+    _mappings: tuple[type, ...] = (OrderedDict, dict, MappingProxyType, frozendict)
     _builtin_methods: tuple[type, ...] = (MethodDescriptorType, WrapperDescriptorType)
 
     def __init__(self, scope: Scope, order: Callable[[object], bytes]) -> None:

@@ -11,8 +11,7 @@ from typing import Any, NamedTuple
 
 from durable_queue._caching.code.instructions import Use, texts_of, uses_of, words_of
 from durable_queue._caching.code.scope import Scope
-from durable_queue._caching.objects import (
-    FROZEN_DICT,
+from durable_queue._util.objects import (
     attributes_of,
     cells_of,
     imported,
@@ -145,7 +144,7 @@ def _read(function: FunctionType, use: Use, scope: Scope) -> Variable:
         value = imported(attributes_of(value)[words[-1]])
     if _is_tally(value, rest, use):
         return Variable(tuple(words), type(value))
-    is_dict = type(value) is dict or (is_a(value, FROZEN_DICT) and not scope.as_in_0_4_0)
+    is_dict = type(value) is dict or (is_a(value, frozendict) and not scope.as_in_0_4_0)
     if not rest and is_dict and use.key is not None and use.key in value:
         key, value = use.key, value[use.key]
     elif rest and is_a(value, tuple) and rest[0] in (fields := inherited(type(value), "_fields") or ()):

@@ -15,7 +15,7 @@ from durable_queue._caching.code.definitions import Description
 from durable_queue._caching.code.labels import LongLabel
 from durable_queue._caching.code.scope import Scope
 from durable_queue._caching.code.values import Describer
-from durable_queue._caching.objects import is_a
+from durable_queue._util.objects import is_a
 
 _NODES_FOR_ORDER = (64, 16, 0)
 """How far the members of a set are compared to sort them. A tie can cause a needless miss, but no stale hit."""

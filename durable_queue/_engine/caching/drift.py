@@ -9,8 +9,8 @@ from enum import IntEnum
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from durable_queue._engine.cached_calls import CachedCall
 from durable_queue._engine.caching import sentences
+from durable_queue._engine.caching.calls import CachedCall
 from durable_queue._engine.handlers.backend import HandlerReturn
 from durable_queue._engine.hooks import Hooks
 from durable_queue._engine.registry.registry import Registry

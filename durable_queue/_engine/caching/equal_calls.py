@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Iterable
 from typing import TypeAlias
 
-from durable_queue._engine.cached_calls import CachedCall, IdentifiedCall
+from durable_queue._engine.caching.calls import CachedCall, IdentifiedCall
 
 AnyCall: TypeAlias = CachedCall | IdentifiedCall
 

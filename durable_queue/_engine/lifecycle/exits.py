@@ -12,7 +12,8 @@ from contextlib import suppress
 from functools import partial
 
 from durable_queue._core.recovery import note_stopped
-from durable_queue._engine.attempts.attempt import CLEANUP_GRACE, Attempt
+from durable_queue._engine.attempts.attempt import Attempt
+from durable_queue._engine.attempts.stopping import CLEANUP_GRACE
 from durable_queue._engine.client.writer import Writer
 from durable_queue._engine.loop.parts import Parts
 from durable_queue.clock import QueueClock, SystemQueueClock, within

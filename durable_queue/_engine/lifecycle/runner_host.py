@@ -22,7 +22,7 @@ from durable_queue._engine.loop.parts import Parts
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._states import RunState
 from durable_queue.gates import ManualGate
-from durable_queue.outcomes import Completed, Outcome
+from durable_queue.outcomes import Outcome
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
@@ -92,12 +92,8 @@ class EngineHost:
             value if isinstance(value, HandlerReturn) else HandlerReturn((), value, (), has_marked=False)
         )
         ending = await ending_of(task, task_type, returned, self._parts.drafter)
-        # There is none after a restart, and nobody knows then what the files were before the call.
-        miss = self._parts.services.cache.miss_of_hand_off(task.id)
-        if miss is not None and ending.new_tasks is None:
-            await self._parts.services.cache.remember(miss, returned, ending.outcome)
-        elif ending.new_tasks is None and isinstance(ending.outcome, Completed):
-            self._parts.services.cache.warn_of_unknown_call(task_type)
+        if ending.new_tasks is None:
+            await self._parts.services.cache.remember_hand_off(task, task_type, returned, ending.outcome)
         return ending
 
     async def end_hand_off(self, task_id: str, reference: str, ending: Ending, raised_at: str | None) -> None:

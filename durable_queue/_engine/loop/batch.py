@@ -9,7 +9,7 @@ from durable_queue._engine.attempts.attempt import Attempt
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
-    from durable_queue._engine.merging.pools import Pool
+    from durable_queue._engine.loop.batch_seam import Pool
 
 
 class Batch:

@@ -21,7 +21,7 @@ from durable_queue.storage._ordering import can_be_claimed, is_eligible
 from durable_queue.tasks import StoredTask
 
 if TYPE_CHECKING:
-    from durable_queue._engine.merging.keys import CallKey
+    from durable_queue._engine.loop.batch_seam import CallKey
 
 
 class _Items:
@@ -94,7 +94,7 @@ class WaitingItems:
         task_type, merging = self._registry.types[task.type], self._slots.merging
         if merging is None or task_type.batched is None or self._registry.reason_to_park(task) is not None:
             return None
-        return merging.keys.of(self._with_key(task), task_type, task.attempts + 1)
+        return merging.key_of(self._with_key(task), task_type)
 
     def full_calls(self, name: str) -> set[CallKey]:
         """Return the keys for which a function has the ready tasks of a full call."""
@@ -102,7 +102,7 @@ class WaitingItems:
         if items is None or merging is None:
             return set()
         # A pool that is being filled takes its tasks first.
-        taken = {key: pool.room for key, pool in merging.pools.items()}
+        taken = {pool.key: pool.room for pool in merging.open_pools}
         full = {key for key in items.full if len(items.by_key[key]) - taken.get(key, 0) >= key.size}
         if full and len(items.keys) > MAX_SKIPPED:
             # A claim would not get to the other calls, and each of its searches would be long and in vain.

@@ -7,14 +7,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache, partial
-from os import urandom
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import attrs
 import cattrs
 
 from durable_queue._core.failures import has_contents
-from durable_queue._engine.encrypting import Encrypting
+from durable_queue._engine.encrypting import Encrypting, RequestCipher
 from durable_queue._engine.methods.operation_base import Operation, Query
 from durable_queue._engine.methods.operations import OPERATIONS
 from durable_queue._util import envelope
@@ -26,9 +25,6 @@ from durable_queue.retry import RetryPolicy, policy_from_json, policy_to_json
 from durable_queue.schedules import ScheduleRule
 from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
-if TYPE_CHECKING:
-    from durable_queue.encryption._requests import RequestCipher
-
 T = TypeVar("T")
 
 
@@ -38,12 +34,12 @@ class Bodies:
 
     Attributes:
         cipher: None for a plain request.
-        withholds: whether contents are left out of the answer, because the store is encrypted and the request is not.
+        without_contents: leaves the contents out of a record, if the store is encrypted and the request is not.
         lacks_key: whether it is encrypted with a key that this program does not have.
     """
 
     cipher: RequestCipher | None = None
-    withholds: bool = False
+    without_contents: Callable[[StoredTask], StoredTask] | None = None
     lacks_key: bool = False
 
     @classmethod
@@ -53,28 +49,22 @@ class Bodies:
         Raises:
             EncryptionError: the contents of the request would be stored plain in an encrypted store.
         """
-        storage, is_query = encrypting.layer, isinstance(operation, Query)
+        layer, is_query = encrypting.layer, isinstance(operation, Query)
         if operation.has_contents and not is_query:
             await encrypting.agree()
-        if storage is None or not operation.has_contents:
+        if layer is None or not operation.has_contents:
             return cls()
-        from durable_queue.encryption._requests import RequestCipher  # noqa: PLC0415 - most programs have no keys
-
-        cipher = await storage.cipher_for_queries() if is_query else storage.cipher
-        return cls(None if cipher is None else RequestCipher(cipher, urandom(16).hex()))
+        return cls(await layer.cipher_for_request(is_query=is_query))
 
     @classmethod
     def for_consumer(cls, request: Request, encrypting: Encrypting) -> Bodies:
         """Return the `Bodies` for a request that is to be answered."""
-        storage = encrypting.layer
+        layer = encrypting.layer
         if (key_id := envelope.key_id_in(_arguments_in(request))) is None:
-            return cls(withholds=storage is not None)
-        if storage is None or key_id not in storage.cipher.key_ids:
+            return cls(without_contents=None if layer is None else layer.without_contents)
+        if layer is None or key_id not in layer.key_ids:
             return cls(lacks_key=True)
-        from durable_queue.encryption._requests import RequestCipher  # noqa: PLC0415 - as above
-
-        # Answer with the key that the caller has used, because the caller may lack the newest key.
-        return cls(RequestCipher(storage.cipher.using(key_id), request.id))
+        return cls(layer.cipher_for_answer(request, key_id))
 
     def arguments_of(self, operation: Operation[Any]) -> Any:
         """Return the JSON value of an operation."""
@@ -104,7 +94,7 @@ class Bodies:
         """Return a request with its answer, its error, or the operation that remains of it."""
         if isinstance(answer, Operation):
             return request._replace(body=json.dumps(self.arguments_of(answer)))
-        body = _converter(withholds=self.withholds).unstructure(answer)
+        body = _converter(self.without_contents).unstructure(answer)
         if isinstance(answer, BaseException):
             body = {"error": body}
         else:
@@ -125,7 +115,7 @@ def _arguments_in(request: Request) -> Any:
 
 
 @cache
-def _converter(*, withholds: bool = False) -> cattrs.Converter:
+def _converter(without_contents: Callable[[StoredTask], StoredTask] | None = None) -> cattrs.Converter:
     # Without defaults, so that a new option reaches an older consumer only when it is used.
     converter = cattrs.Converter(omit_if_default=True)
     microsecond = timedelta(microseconds=1)
@@ -141,14 +131,14 @@ def _converter(*, withholds: bool = False) -> cattrs.Converter:
     for kind, write, read in forms:
         converter.register_unstructure_hook(kind, write)
         converter.register_structure_hook(kind, partial(lambda read, data, _: read(data), read))
-    if withholds:
-        _withhold_contents(converter)
+    if without_contents is not None:
+        _withhold_contents(converter, without_contents)
     return converter
 
 
-def _withhold_contents(converter: cattrs.Converter) -> None:
-    from durable_queue.encryption._records import without_contents  # noqa: PLC0415 - as above
-
+def _withhold_contents(
+    converter: cattrs.Converter, without_contents: Callable[[StoredTask], StoredTask]
+) -> None:
     def of_failure(failure: TaskFailure) -> TaskFailure:
         if not has_contents(failure):
             return failure

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from durable_queue._engine.cached_calls import identify
+from durable_queue._engine.caching.calls import identify
 from durable_queue._engine.registry.registry import Registry
 from durable_queue.errors import PayloadError
 from durable_queue.script import _marks as marks

@@ -9,10 +9,10 @@ from collections.abc import Iterator, Sequence
 import attrs
 
 from durable_queue._caching import names
-from durable_queue._caching.files import paths_in
-from durable_queue._engine.caching.cache import Comparison
+from durable_queue._engine.caching.foresight import Comparison
 from durable_queue._engine.caching.sentences import have_changed, listed
 from durable_queue._operator.display import describe_count, visible
+from durable_queue._util.held_paths import paths_in
 from durable_queue.script._edits.program import Program
 from durable_queue.script._messages import TO_BEGIN_ANEW, TO_REPEAT_THEM, Messages
 from durable_queue.script._record import Record, digest_of_file

@@ -17,8 +17,8 @@ from durable_queue._caching.code.definitions import Description
 from durable_queue._caching.code.labels import PIECE, LongLabel
 from durable_queue._caching.code.parts import Kind, Part, Parts
 from durable_queue._caching.code.scope import Scope
-from durable_queue._caching.objects import is_a, loaded, module_of
 from durable_queue._util.json_text import SCALARS
+from durable_queue._util.objects import is_a, loaded, module_of
 
 MOST_ITEMS = 1_000_000
 """A collection, an array or a table with more items, at all depths together, counts only by their number."""

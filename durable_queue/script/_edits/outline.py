@@ -25,7 +25,7 @@ from durable_queue._caching.code.parts import PYTHON_VERSION, Kind, digests_by_n
 from durable_queue._caching.code.reach import REFLECTION
 from durable_queue._caching.code.scope import Scope
 from durable_queue._caching.code.variables import Variable
-from durable_queue._caching.objects import attributes_of, body_of, is_a, lineage_of, module_of, name_of
+from durable_queue._util.objects import attributes_of, body_of, is_a, lineage_of, module_of, name_of
 from durable_queue.calls import Declaration
 from durable_queue.functions._methods import BoundTaskMethod, TaskMethod
 from durable_queue.script._edits.large_values import BoundedParts, LargeValues

@@ -12,11 +12,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from durable_queue._caching.objects import attributes_of
 from durable_queue._core.transaction import Transaction
 from durable_queue._core.transitions import changed
 from durable_queue._options.enqueue import OWN_METADATA
 from durable_queue._util import json_text
+from durable_queue._util.objects import attributes_of
 from durable_queue.calls import Call
 from durable_queue.script._edits.outline import declaration_in
 from durable_queue.script._edits.program import Program

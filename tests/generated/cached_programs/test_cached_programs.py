@@ -164,8 +164,8 @@ class _Endless(deque):
 @pytest.mark.parametrize(
     ("name", "replacement", "seed", "kind"),
     [
-        ("_engine.cached_calls.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
-        ("_engine.cached_calls.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
+        ("_engine.caching.calls.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
+        ("_engine.caching.calls.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
         ("script._carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
         ("script._keys.deque", _Endless, 4, laws.SHARED_KEY),
         (

@@ -5,7 +5,6 @@ A global may be a lazy proxy, which connects to a server when it is asked for an
 
 from __future__ import annotations
 
-import builtins
 import struct
 import sys
 import types
@@ -18,13 +17,9 @@ _MAY_BE_SUBCLASSED = 1 << 10
 """``Py_TPFLAGS_BASETYPE``."""
 
 _POINTER = struct.calcsize("P")
-_LAZY_IMPORT = getattr(types, "LazyImportType", None)
 _COLLECTIONS: tuple[Any, ...] = (list, tuple, deque, set, frozenset)
 
-FROZEN_DICT: tuple[Any, ...] = tuple(filter(None, [getattr(builtins, "frozendict", None)]))
-"""That class. Python 3.14 lacks it and lazy imports, and `.ci/windows` may have to test with that Python."""
-
-MAPPINGS: tuple[Any, ...] = (dict, MappingProxyType, *FROZEN_DICT)
+MAPPINGS: tuple[Any, ...] = (dict, MappingProxyType, frozendict)
 
 
 def is_a(value: object, kinds: Any) -> bool:
@@ -107,7 +102,7 @@ def items_of(value: object) -> list[object]:
 
 def imported(value: Any) -> Any:
     """Return what a lazy import stands for, and any other value as it is."""
-    return value.resolve() if type(value) is _LAZY_IMPORT else value
+    return value.resolve() if type(value) is types.LazyImportType else value
 
 
 def is_compiled(value: object) -> bool:

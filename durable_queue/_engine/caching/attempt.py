@@ -13,16 +13,17 @@ from typing import Any
 from durable_queue._basics.templates import Results
 from durable_queue._caching.entries import results_in, text_of
 from durable_queue._core.transaction import Transaction
-from durable_queue._engine.attempts.local import LocalBackend
-from durable_queue._engine.cached_calls import IdentifiedCall, identify
+from durable_queue._engine.attempts.local import Services
 from durable_queue._engine.caching.by_value import add_entry
-from durable_queue._engine.caching.cache import Miss
+from durable_queue._engine.caching.cache import Cache, Miss
+from durable_queue._engine.caching.calls import IdentifiedCall, identify
 from durable_queue._engine.caching.equal_calls import AnyCall
 from durable_queue._engine.caching.sentences import HAS_TIMED_OUT, WAS_STOPPED
 from durable_queue._engine.handlers.backend import HandlerReturn
 from durable_queue._engine.notices import cache_skips_effect
 from durable_queue._engine.registry.task_type import TaskType
 from durable_queue._engine.simulation import resting
+from durable_queue._util.held_paths import paths_in
 from durable_queue.outcomes import Completed, Outcome, Requeued
 from durable_queue.tasks import StoredTask
 
@@ -33,8 +34,9 @@ class CachedAttempt:
     """The cache's part of one attempt.
 
     Args:
-        backend: that of the attempt.
-        may_claim: returns whether the queue is starting tasks.
+        cache: that of the queue.
+        services: those of the queue's attempts.
+        may_start: returns whether the attempt may still call its function.
 
     Attributes:
         miss: for a function with `cache`, what its result is to fill; otherwise None.
@@ -51,9 +53,15 @@ class CachedAttempt:
     # For a function with `cache_by`, the name under which its result is to be stored.
     _entry_name: str | None = None
 
-    def __init__(self, backend: LocalBackend, may_claim: Callable[[], bool]) -> None:
-        self._backend, self._may_claim = backend, may_claim
-        self._cache = backend.services.cache
+    def __init__(self, cache: Cache, services: Services, may_start: Callable[[], bool]) -> None:
+        self._cache = cache
+        self._services = services
+        self._may_start = may_start
+
+    @property
+    def watches_files(self) -> bool:
+        """Whether the call has missed, and its files have to be looked at before and after it."""
+        return self.miss is not None
 
     async def look_up(
         self,
@@ -93,16 +101,16 @@ class CachedAttempt:
         results: Results | None,
         on_wait: OnWait,
     ) -> Completed | Requeued | None:
-        cache, services = self._cache, self._backend.services
+        cache, services = self._cache, self._services
         cache.end_hand_off(task.id)
         if call := identify(task, task_type, results):
             if not await self._take_turn(call, on_wait):
                 return Requeued(has_started=False)
-            if hit := await cache.by_value.look_up(call):
+            if hit := await cache.lookups.by_value.look_up(call):
                 return hit
             self._entry_name = call.name
-            if earlier := await cache.result_by_arguments(task, task_type, arguments, results):
-                return cache.by_value.outcome_of(task, earlier)
+            if earlier := await cache.lookups.result_by_arguments(task, task_type, arguments, results):
+                return cache.lookups.by_value.outcome_of(task, earlier)
         # Only now, so that a call which its marker completes gets an entry too.
         if services.storage.has_markers:
             await services.raise_if_marked(task)
@@ -110,25 +118,36 @@ class CachedAttempt:
 
     async def _take_turn(self, call: AnyCall, on_wait: OnWait) -> bool:
         """Wait until no equal call runs, and take the turn; return False if the task is not to start any more."""
-        turns = self._cache.turns
+        turns = self._cache.lookups.turns
         while turns.is_taken(call) and self._may_start():
             self.has_waited = True
             on_wait()
             self._turn_is_free = turns.when_free(call)
-            await resting(self._backend.services.pacer, self._turn_is_free.wait())
+            await resting(self._services.pacer, self._turn_is_free.wait())
         if turns.is_taken(call) or (self.has_waited and not self._may_start()):
             return False
         turns.take(call)
         self._call = call
         return True
 
-    def _may_start(self) -> bool:
-        return self._may_claim() and not self._backend.is_cancel_requested
-
     def stop_waiting(self) -> None:
         """End the wait for an equal call, because the task has been asked to stop."""
         if self._turn_is_free is not None:
             self._turn_is_free.set()
+
+    async def look_before(self) -> None:
+        """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""
+        if (miss := self.miss) is not None:
+            await self._cache.lookups.in_thread(miss.watch.look_before, if_=miss.watch.has_files)
+
+    def call_watched(self, call: Callable[[], Any], is_result: Callable[[Any], bool]) -> Any:
+        """Call the function in this thread, and look at its files before and after."""
+        assert self.miss is not None
+        self.miss.watch.look_before()
+        value = call()
+        if is_result(value):
+            self.miss.watch.look_after(paths_in(value))
+        return value
 
     def distrust_result(self, *, has_timed_out: bool) -> None:
         """Keep the result of a function with `cache` from being stored, because the function was asked to stop."""
@@ -143,7 +162,7 @@ class CachedAttempt:
     def warn_of_new_tasks(self) -> None:
         """Warn if `cache_by` would have remembered this call, had it not spawned or returned outputs."""
         if isinstance(self._call, IdentifiedCall):
-            self._cache.by_value.warn_of_new_tasks(self._call.task)
+            self._cache.lookups.by_value.warn_of_new_tasks(self._call.task)
 
     def add_entry(self, tx: Transaction, task: StoredTask) -> None:
         """Have the write that completes a task with `cache_by` store its result.
@@ -152,7 +171,7 @@ class CachedAttempt:
         """
         if self._entry_name is not None:
             add_entry(tx, self._entry_name, task)
-        if self._call is not None and self._cache.turns.was_forgotten(self._call):
+        if self._call is not None and self._cache.lookups.turns.was_forgotten(self._call):
             _keep_only_new_result(tx, task)
 
     def hand_over(self) -> None:

@@ -1,7 +1,4 @@
-"""What the cache compares of a call, apart from its files: the name of its entry, and the state of its function.
-
-This is outside the package `caching`, because a queue that runs no tasks has to name entries too.
-"""
+"""What the cache compares of a call, apart from its files: the name of its entry, and the state of its function."""
 
 from __future__ import annotations
 
@@ -15,9 +12,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from durable_queue._basics.facts import facts_text
 from durable_queue._basics.templates import Results, filled
 from durable_queue._caching.entries import Result, entry_name
-from durable_queue._caching.files import parts_of, paths_among
 from durable_queue._caching.states import State
 from durable_queue._engine.registry.task_type import TaskType
+from durable_queue._util.held_paths import parts_of, paths_among
 from durable_queue._util.json_text import SCALARS, unlimited_text
 from durable_queue.errors import PayloadError
 from durable_queue.serialization._functions import FunctionCodec

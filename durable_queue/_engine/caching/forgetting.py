@@ -1,21 +1,16 @@
-"""`forget`. The caller names the entries, because only its process has the working directory of its calls.
-
-The holder of the consumer lock then empties those entries, and needs none of the functions for that.
-"""
+"""Names the entries for `forget`. Only the caller's process can, because it has the working directory of its calls."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from durable_queue._caching.entries import EMPTY, UnderEveryKey
-from durable_queue._core.transaction import CHECKPOINT_EVERY, Transaction, checkpoint
-from durable_queue._engine.cached_calls import entry_names
+from durable_queue._core.transaction import CHECKPOINT_EVERY, checkpoint
+from durable_queue._engine.caching.calls import entry_names
 from durable_queue._engine.drafting import Drafter, Drafting, Node
 from durable_queue._engine.registry.registry import Registry
 from durable_queue._engine.templating import has_outputs
 from durable_queue.calls import Call, Output, source_of
-from durable_queue.capabilities import CacheEntry
 from durable_queue.clock import QueueClock
 
 
@@ -53,13 +48,3 @@ async def names_for(calls: Sequence[Call[Any]], registry: Registry, clock: Queue
         if len(names) % CHECKPOINT_EVERY == 0:
             await checkpoint()
     return names
-
-
-async def forget(tx: Transaction, names_by_call: Sequence[Sequence[str]]) -> int:
-    """Empty the entries with these names, and return how many of the calls had a result."""
-    wanted = UnderEveryKey(name for names in names_by_call for name in names)
-    entries = {**await tx.storage.get_entries(wanted), **tx.unwritten_entries()}
-    filled = {name for name in wanted if name in entries and entries[name].text != EMPTY}
-    # With encryption, the empty entry is stored under the newest key, and hides those under the older keys.
-    tx.empty_entries([CacheEntry(name, EMPTY, tx.now) for name in sorted(filled)])
-    return sum(not filled.isdisjoint(names) for names in names_by_call)
