@@ -43,7 +43,7 @@ help: ## List the targets
 run: $(RUN_READY) ## Count the lines of Python's library: kill the program, resume it, and run it again
 	@$(BIN)/python docs/examples/kill_and_resume.py $(if $(FOLDER),"$(patsubst ~/%,$(HOME)/%,$(FOLDER))")
 
-# Some of them, with their medium and slow ones: `make test TESTS=tests/engine`. One after the other: `make test WORKERS=0`.
+# Some of them, with their medium and slow ones: `make test TESTS=tests/core/engine`. One after the other: `make test WORKERS=0`.
 test: $(TEST_READY) ## Test queue, storages, contract and command; needs only Python
 	$(PYTEST) --without-integration $(or $(TESTS),--quick)
 	@echo "make test-all adds the longer tests (processes, kills, load) and those with a browser, Qt, Dask and web frameworks."
@@ -51,7 +51,7 @@ test: $(TEST_READY) ## Test queue, storages, contract and command; needs only Py
 test-all: $(DEV_READY) $(if $(TESTS),,system-packages) ## Run all tests; installs or names the system packages
 	$(PYTEST) $(TESTS)
 
-# Not a part of `check`: the tests take several times as long. Some of them: `make coverage TESTS=tests/core`.
+# Not a part of `check`: the tests take several times as long. Some of them: `make coverage TESTS=tests/core/rules`.
 # The report is made also if a test fails, as one that depends on speed may under measurement.
 coverage: $(DEV_READY) $(if $(TESTS),,system-packages) ## Measure branch coverage of all tests; pages in build/coverage/html
 	rm -rf build/coverage

@@ -1,14 +1,16 @@
 """What a storage may offer beyond its thirteen methods, and the values that it then exchanges with the queue."""
 
-from __future__ import annotations
-
-from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Sequence
-from datetime import datetime
-from enum import Flag, auto
-from typing import ClassVar, NamedTuple
-
-import attrs
+lazy from durable_queue._core.storage.capabilities import (
+    MAX_ARRIVALS,
+    Answer,
+    CacheEntry,
+    Capability,
+    ExternalChanges,
+    ForgetSteps,
+    Request,
+    SaveEntry,
+    StorageListener,
+)
 
 __all__ = [
     "MAX_ARRIVALS",
@@ -21,144 +23,3 @@ __all__ = [
     "SaveEntry",
     "StorageListener",
 ]
-
-MAX_ARRIVALS = 100
-"""How many tasks one `ExternalChanges` names."""
-
-
-class Capability(Flag):
-    """A promise that a storage declares in `QueueStorage.capabilities`; combine them with ``|``.
-
-    The queue relies on each one that is declared, and the contract suite checks it.
-    """
-
-    NONE = 0
-    ATOMIC = auto()
-    """`apply` is all-or-nothing and checks preconditions, so the queue puts a whole transaction into one call."""
-    READ_AHEAD = auto()
-    """`read_ahead` works, so the queue claims many tasks for each read."""
-    MARKERS = auto()
-    """`get_markers` finds the effects that handlers have marked as done."""
-    STEPS = auto()
-    """It keeps the results of `TaskContext.step`, and `apply` takes `ForgetSteps`. Needs `ATOMIC`."""
-    SHARED = auto()
-    """Other connections can write to the store, and `changes_elsewhere` reports it. The consumer polls that."""
-    REQUESTS = auto()
-    """It has a `consumer_mailbox`, and `apply` takes `Answer`. Needs `ATOMIC` and `SHARED`."""
-    CHILDREN = auto()
-    """It keeps `key`, `parent_id`, `tolerated`, `children` and `cancelled_with_parent`, so handlers may return outputs
-    and spawn tasks, and calls may have `output_or`. Needs `ATOMIC`."""
-    METADATA = auto()
-    """It keeps `metadata`. Without it, a task that has any is refused."""
-    ENCRYPTION = auto()
-    """It keeps `KeysInUse`, refuses new tasks that do not fit them, and has `rewrite_results`. Encryption works
-    without it, but a wrong key is then noticed only for each task. Without this capability, a program that has no key
-    stores its tasks unencrypted."""
-    CACHE = auto()
-    """It keeps the results of cached functions: it has `get_entries` and `purge_entries`, and `apply`
-    takes `SaveEntry`. Needs `ATOMIC`."""
-    IN_ORDER = auto()
-    """It keeps `in_order`, `reached_front`, `has_ordered_owner`, `behind` and `outlasts`, and
-    `find_active_by_deduplication_key` finds a record by its `indexed_key`. Without it, a task with `in_order` is
-    refused. Needs `CHILDREN`."""
-    STRICT_ORDER = auto()
-    """It keeps `is_strict`. Without it, a task with ``in_order="strict"`` is refused. Needs `IN_ORDER`."""
-
-
-class Request(NamedTuple):
-    """A stored request.
-
-    Attributes:
-        id: chosen by the caller.
-        verb: the name of the operation.
-        body: JSON: the arguments, or the answer once it is answered.
-        is_taken: whether it is too late to withdraw it.
-        is_answered: whether it has been carried out.
-    """
-
-    id: str
-    verb: str
-    body: str
-    is_taken: bool = False
-    is_answered: bool = False
-
-    def __repr__(self) -> str:
-        return f"<Request {self.verb}>"
-
-
-@attrs.frozen
-class Answer:
-    """A change that replaces `body` and `is_answered` of a stored request; a no-op when that is gone."""
-
-    request: Request
-    preconditions: ClassVar[None] = None
-
-
-@attrs.frozen
-class ForgetSteps:
-    """A change that deletes the stored steps of a task."""
-
-    task_id: str
-    preconditions: ClassVar[None] = None
-
-
-class CacheEntry(NamedTuple):
-    """A remembered result of a cached function. It belongs to no task.
-
-    Attributes:
-        name: a digest of the function and its arguments; unique among the entries.
-        text: JSON with the result and with what the result depends on. A storage keeps it as it is.
-        stored_at: when the call has returned, aware UTC.
-    """
-
-    name: str
-    text: str
-    stored_at: datetime
-
-    def __repr__(self) -> str:
-        return f"<CacheEntry {self.name}>"
-
-
-@attrs.frozen
-class SaveEntry:
-    """A change that stores a `CacheEntry`, in place of any other with its name."""
-
-    entry: CacheEntry
-    preconditions: ClassVar[None] = None
-
-
-class ExternalChanges(NamedTuple):
-    """What other connections have stored.
-
-    Attributes:
-        arrivals: the id and type of the first `MAX_ARRIVALS` new tasks.
-        more: how many further tasks are new.
-        has_requests: whether any request is unanswered.
-    """
-
-    arrivals: Sequence[tuple[str, str]] = ()
-    more: int = 0
-    has_requests: bool = False
-
-
-class StorageListener(ABC):
-    """How a storage reaches the queue that consumes it; see `QueueStorage.consumer_listener`."""
-
-    @abstractmethod
-    def wake(self, waiting: Collection[str] = ()) -> None:
-        """Have the queue look at the store now, without waiting for its next poll; safe to call from any thread.
-
-        Args:
-            waiting: the ids of the waiting tasks that others have inserted, unless `changes_elsewhere` returns them.
-        """
-
-    @abstractmethod
-    def announce(self, changes: ExternalChanges) -> None:
-        """Have the queue publish `TaskEnqueued` for arrivals and take requests; safe to call from any thread."""
-
-    @abstractmethod
-    def lock_lost(self, *, stays_open: bool = False) -> Callable[[], bool]:
-        """Stop the queue from consuming. An adapter calls this through `QueueStorage.notify_lock_lost`."""
-
-    def reconnected(self) -> None:  # noqa: B027 - optional
-        """Tell the queue, in its event loop, that the store may now be a replica without the last tasks of others."""

@@ -11,9 +11,10 @@ from typing import Protocol
 
 import attrs
 
+from durable_queue._core.errors import EncryptionError
+from durable_queue._core.storage.interface import QueueStorage
+from durable_queue._core.storage.keys import KeysInUse
 from durable_queue.encryption._cipher import Cipher
-from durable_queue.errors import EncryptionError
-from durable_queue.storage import KeysInUse, QueueStorage
 
 
 class KeyStore(Protocol):

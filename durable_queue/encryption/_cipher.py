@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from durable_queue._util.envelope import BEGINNING, KEY_ID_LENGTH, key_id_of
-from durable_queue._util.json_text import JsonText
-from durable_queue.errors import DecryptionError
+from durable_queue._core.errors import DecryptionError
+from durable_queue._core.util.envelope import BEGINNING, KEY_ID_LENGTH, key_id_of
+from durable_queue._core.util.json_text import JsonText
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM

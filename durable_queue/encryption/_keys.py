@@ -6,7 +6,7 @@ import base64
 import os
 from collections.abc import Iterable
 
-from durable_queue._util.key_text import KEY_BYTES, read_keys
+from durable_queue._core.util.key_text import KEY_BYTES, read_keys
 from durable_queue.encryption._cipher import Cipher
 
 _WHICH_KEYS = (

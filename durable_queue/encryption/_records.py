@@ -14,17 +14,17 @@ from typing import NamedTuple
 
 import attrs
 
-from durable_queue._basics import templates
-from durable_queue._core.failures import has_contents
-from durable_queue._core.scheduling import GROUP
-from durable_queue._core.transitions import changed
-from durable_queue._util.envelope import BEGINNING, key_id_of
-from durable_queue._util.json_text import JsonText
-from durable_queue.clock import EPOCH
+from durable_queue._core.errors import DecryptionError, PayloadError
+from durable_queue._core.model import templates
+from durable_queue._core.model.tasks import StoredTask, TaskFailure, kind_of
+from durable_queue._core.rules.failures import has_contents
+from durable_queue._core.rules.scheduling import GROUP
+from durable_queue._core.rules.transitions import changed
+from durable_queue._core.storage.copies import freeze, thaw
+from durable_queue._core.util.envelope import BEGINNING, key_id_of
+from durable_queue._core.util.json_text import JsonText
+from durable_queue._core.util.times import EPOCH
 from durable_queue.encryption._cipher import Cipher, Place, error_of_task
-from durable_queue.errors import DecryptionError, PayloadError
-from durable_queue.storage import freeze, thaw
-from durable_queue.tasks import StoredTask, TaskFailure, kind_of
 
 _SCHEDULE = "$schedule"
 _PAYLOAD_FACTS = "payload facts"

@@ -8,10 +8,10 @@ from typing import Any
 
 import attrs
 
-from durable_queue._util.envelope import key_id_in
-from durable_queue.capabilities import Request
+from durable_queue._core.errors import DecryptionError
+from durable_queue._core.storage.capabilities import Request
+from durable_queue._core.util.envelope import key_id_in
 from durable_queue.encryption._cipher import Cipher, Place
-from durable_queue.errors import DecryptionError
 
 
 @attrs.frozen

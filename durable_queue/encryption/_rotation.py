@@ -11,15 +11,18 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
-from durable_queue._util.envelope import key_id_of
-from durable_queue.capabilities import Request
+from durable_queue._core.errors import DecryptionError, EncryptionError
+from durable_queue._core.model.tasks import StoredTask, TaskStatus
+from durable_queue._core.storage.capabilities import Request
+from durable_queue._core.storage.changes import Update
+from durable_queue._core.storage.interface import QueueStorage
+from durable_queue._core.storage.keys import KeysInUse
+from durable_queue._core.storage.ordering import order_key
+from durable_queue._core.storage.values import StoredMarker, StoredStep
+from durable_queue._core.util.envelope import key_id_of
 from durable_queue.encryption import _records as records
 from durable_queue.encryption._cipher import step_place
 from durable_queue.encryption._storage import EncryptedStorage
-from durable_queue.errors import DecryptionError, EncryptionError
-from durable_queue.storage import KeysInUse, QueueStorage, StoredMarker, StoredStep, Update
-from durable_queue.storage._ordering import order_key
-from durable_queue.tasks import StoredTask, TaskStatus
 
 BATCH, PAGE = 250, 25
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from os import urandom
 
-from durable_queue.capabilities import Request
+from durable_queue._core.model.tasks import StoredTask, effect_key
+from durable_queue._core.storage.capabilities import Request
+from durable_queue._core.storage.interface import QueueStorage
 from durable_queue.encryption._cipher import MarkerCipher
 from durable_queue.encryption._keys import cipher_of
 from durable_queue.encryption._records import without_contents
 from durable_queue.encryption._requests import RequestCipher, rewritten_body
 from durable_queue.encryption._rotation import Rotation
 from durable_queue.encryption._storage import EncryptedStorage
-from durable_queue.storage import QueueStorage
-from durable_queue.tasks import StoredTask, effect_key
 
 
 class QueueEncryption:

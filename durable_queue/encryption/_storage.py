@@ -13,26 +13,19 @@ from typing import Any, ParamSpec, TypeVar, cast
 
 import attrs
 
-from durable_queue._core.forgetting import UnderEveryKey
-from durable_queue._util.json_text import JsonText
+from durable_queue._core.errors import DecryptionError, EncryptionError
+from durable_queue._core.model.tasks import TERMINAL_STATUSES, StoredTask, effect_key
+from durable_queue._core.rules.forgetting import UnderEveryKey
+from durable_queue._core.storage.capabilities import CacheEntry, Capability, SaveEntry
+from durable_queue._core.storage.changes import Change, Save, Update
+from durable_queue._core.storage.forwarding import ForwardingStorage
+from durable_queue._core.storage.interface import QueueStorage
+from durable_queue._core.storage.values import ReadyHead, StoredStep
+from durable_queue._core.util.json_text import JsonText
 from durable_queue.encryption import _agreement as agreement
 from durable_queue.encryption import _records as records
 from durable_queue.encryption._cipher import Cipher, decrypt_if_encrypted, entry_place, step_place
 from durable_queue.encryption._records import Pair
-from durable_queue.errors import DecryptionError, EncryptionError
-from durable_queue.storage import (
-    CacheEntry,
-    Capability,
-    Change,
-    ForwardingStorage,
-    QueueStorage,
-    ReadyHead,
-    Save,
-    SaveEntry,
-    StoredStep,
-    Update,
-)
-from durable_queue.tasks import TERMINAL_STATUSES, StoredTask, effect_key
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

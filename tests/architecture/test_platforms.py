@@ -8,7 +8,7 @@ import pytest
 import durable_queue_sqlite
 from tests.architecture.sources import ROOT
 from tests.helpers.platforms import not_on_windows
-from tests.storage.sqlite.support import run_python
+from tests.sqlite.support import run_python
 
 pytestmark = pytest.mark.slow
 

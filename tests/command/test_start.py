@@ -38,7 +38,7 @@ def total(numbers: list[int]) -> int:
 
 def last_line(program, *arguments):
     """Return the words of the last line that a program prints in a process of its own."""
-    start = "import gc, sys\nfrom durable_queue.__main__ import main\n"
+    start = "import gc, sys\nfrom durable_queue._command.main import main\n"
     command = [sys.executable, "-c", start + program, *arguments]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
     assert done.returncode == 0, done.stderr

@@ -9,10 +9,10 @@ from contextlib import closing
 import pytest
 
 from durable_queue_sqlite import SqliteEnqueuer
+from tests.core.engine.common import HOUR, tries
 from tests.docs.pages import ROOT
 from tests.encryption import service, support
 from tests.encryption.support import SECRET, files_with_secret
-from tests.engine.common import HOUR, tries
 from tests.helpers.waiting import until
 
 pytestmark = pytest.mark.slow

@@ -7,9 +7,9 @@ import pytest
 from durable_queue import DecryptionError, EncryptionError, QueueStorageFailure, RunState, TaskStateError
 from durable_queue.storage import KeysInUse
 from durable_queue.testing import advance, run_until_idle
+from tests.core.engine.common import HOUR, assert_task, run_all
 from tests.encryption import support
 from tests.encryption.support import SECRET, TASKS, both, echo, join, new, old, other, throw
-from tests.engine.common import HOUR, assert_task, run_all
 
 pytestmark = [pytest.mark.medium, pytest.mark.parametrize("storage", ["memory", "sqlite"], indirect=True)]
 

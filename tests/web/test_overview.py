@@ -10,7 +10,7 @@ from durable_queue import BlockingQueue, DurableQueue, FakeQueueClock, MemoryQue
 from durable_queue._operator.overview import read_failures
 from durable_queue.web import _reports
 from tests.command.operate.test_trees import Site
-from tests.engine.handlers import hand_off
+from tests.core.engine.handlers import hand_off
 from tests.helpers.support import Anything, Work
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.engine.handlers import fail, succeed
+from tests.core.engine.handlers import fail, succeed
 from tests.helpers.support import Other, Work
 
 

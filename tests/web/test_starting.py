@@ -6,7 +6,7 @@ import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage, RetryPolicy, TaskStatus, task
 from durable_queue.testing import FakeQueueClock, advance
-from tests.engine.handlers import fail
+from tests.core.engine.handlers import fail
 from tests.helpers.support import Other, Work
 from tests.helpers.waiting import until
 

@@ -9,7 +9,7 @@ from tests.helpers.platforms import (
     IS_WINDOWS,
     not_on_windows,
 )
-from tests.storage.sqlite.support import execute
+from tests.sqlite.support import execute
 
 pytestmark = pytest.mark.medium
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from tests.command.jobs.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
-from tests.storage.sqlite.support import needs_fork
-from tests.storage.sqlite.test_sqlite_earlier_release import release as release
+from tests.sqlite.support import needs_fork
+from tests.sqlite.test_sqlite_earlier_release import release as release
 
 pytestmark = pytest.mark.slow
 
@@ -171,8 +171,9 @@ def test_a_plan_changes_nothing(bench):
 KILL_AT_EACH_WRITE = """
 import itertools, os, shutil, sys
 from durable_queue import DurableQueue
-from durable_queue.__main__ import main
-from durable_queue._command.jobs.run import Journal, SqliteQueueStorage
+from durable_queue._command.main import main
+from durable_queue._command.jobs.journal import Journal
+from durable_queue_sqlite import SqliteQueueStorage
 
 def count():
     if next(writes) == number:

@@ -9,7 +9,7 @@ import pytest
 import durable_queue
 from tests.command.jobs.conftest import job, script
 from tests.docs.quiet import twice_without_warnings
-from tests.storage.sqlite.support import run_python
+from tests.sqlite.support import run_python
 
 pytestmark = pytest.mark.medium
 

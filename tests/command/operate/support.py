@@ -87,4 +87,4 @@ def execute(script):
 
 
 def store_earlier_release():
-    execute((ROOT / "tests/storage/sqlite/data/d8ad652.sql").read_text("utf-8"))
+    execute((ROOT / "tests/sqlite/data/d8ad652.sql").read_text("utf-8"))

@@ -1,4 +1,4 @@
-"""Addresses that are refused before any connection. Those that reach a server are in tests/storage/postgres."""
+"""Addresses that are refused before any connection. Those that reach a server are in tests/postgres."""
 
 import subprocess
 import sys
@@ -128,7 +128,7 @@ def test_only_an_address_needs_psycopg():
     store(task("a"))
     program = f"""
 import sys
-from durable_queue.__main__ import main
+from durable_queue._command.main import main
 print(main(["check", "q.db"]), "psycopg" in sys.modules)
 sys.modules["psycopg"] = None
 print(main(["check", {ADDRESS!r}]))

@@ -10,7 +10,7 @@ from durable_queue.encryption import new_key
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import PAST, nightly, states, store
-from tests.storage.sqlite.support import execute, undo_migrations
+from tests.sqlite.support import execute, undo_migrations
 
 pytestmark = pytest.mark.medium
 

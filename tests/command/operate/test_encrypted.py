@@ -339,7 +339,7 @@ def test_only_keys_need_cryptography(encrypted):
     script = """if True:
         import sys
         sys.modules["cryptography"] = None
-        from durable_queue.__main__ import main
+        from durable_queue._command.main import main
         lines = ["show q.db bad --payload", "retry q.db bad", "list q.db --key-file key"]
         print([main(line.split()) for line in lines])
     """

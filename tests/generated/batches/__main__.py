@@ -30,7 +30,7 @@ def main() -> int:
         databases = {"memory": memory, "sqlite": sqlite_file}
         for storage in options.storage or STORIES:
             if storage not in databases:
-                from tests.storage.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
+                from tests.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
 
                 databases[storage] = partial(postgres_schema, stack.enter_context(Server()))
             for seed in range(first, first := first + (options.stories or STORIES[storage])):

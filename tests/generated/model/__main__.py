@@ -34,7 +34,7 @@ def main() -> None:
     with ExitStack() as stack:
         database = sqlite_file
         if options.postgres:
-            from tests.storage.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
+            from tests.postgres.server import Server  # noqa: PLC0415 - the extra `test` lacks psycopg
 
             database = partial(postgres_schema, stack.enter_context(Server()))
         numbers = range(options.seed, options.seed + options.stories)

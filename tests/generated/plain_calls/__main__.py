@@ -15,7 +15,7 @@ from tests.generated.plain_calls.runs import memory
 def main() -> int:
     """Give each combination of storage, style and restarts programs of its own."""
     # Not at the top, because each process of a pool imports this module again.
-    from tests.storage.postgres.server import Server  # noqa: PLC0415
+    from tests.postgres.server import Server  # noqa: PLC0415
 
     parser = argparse.ArgumentParser(prog="python -m tests.generated.plain_calls", description=__doc__)
     parser.add_argument("--seed", type=int, default=0, help="that of the first program")

@@ -12,7 +12,7 @@ from tests.docs.quiet import twice_without_warnings
 from tests.helpers.platforms import needs_linux
 from tests.helpers.waiting import until
 from tests.integrations.desktop.conftest import CONTENT, SIZE
-from tests.storage.sqlite.support import run_python
+from tests.sqlite.support import run_python
 
 pytestmark = needs_linux
 

@@ -12,7 +12,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 from durable_queue import DurableQueue, RetryPolicy, StorageError, TaskContext, TaskNotFoundError, task
 from durable_queue_sqlite import SqliteEffects, SqliteEnqueuer, SqliteQueueStorage
-from tests.storage.sqlite.application import settled
+from tests.sqlite.application import settled
 
 OWNERS = {
     "Session": Session,

@@ -8,7 +8,7 @@ from functools import partial
 from durable_queue import DurableQueue, TaskStatus
 from durable_queue.dask import DaskRunner
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.integrations.dask.servers import Cluster
+from tests.dask.servers import Cluster
 from tests.stress.benchmarks.filling import Job
 from tests.stress.benchmarks.measuring import Table, alternate, fresh_folder, rate_row, rounds
 

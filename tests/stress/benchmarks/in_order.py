@@ -11,7 +11,7 @@ from durable_queue import DurableQueue, ManualGate, MemoryQueueStorage
 from durable_queue.postgres import PostgresQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.support import Other, Work
-from tests.storage.postgres.server import Server
+from tests.postgres.server import Server
 from tests.stress.benchmarks.measuring import Table, at_most, duration, fresh_folder, median
 
 FEW = 500

@@ -15,7 +15,7 @@ import uvloop
 
 from durable_queue import TaskStatus, Update
 from durable_queue.postgres import PostgresQueueStorage
-from tests.storage.postgres.server import Server
+from tests.postgres.server import Server
 from tests.stress.benchmarks import dashboard
 from tests.stress.benchmarks import postgres_peers as peers
 from tests.stress.benchmarks.filling import NOW, Shape, put, ready

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TypeAlias
 
 from durable_queue import StoredTask
-from tests.core.world import RUN, expected_status, stranded
+from tests.core.rules.world import RUN, expected_status, stranded
 from tests.stress.torture.history import ENDS, ENQUEUES, Ask, History, ids_of
 from tests.stress.torture.look import told
 

@@ -7,7 +7,7 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.storage.postgres.relay import Relay
+from tests.postgres.relay import Relay
 
 SIZE = 5
 

@@ -8,7 +8,7 @@ import pytest
 
 from durable_queue import Save, StoredTask, TaskFailure, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.storage.sqlite.support import execute
+from tests.sqlite.support import execute
 from tests.stress.torture import invariants
 from tests.stress.torture.history import History
 from tests.stress.torture.journal import Line

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from tests.helpers.platforms import needs_posix
-from tests.storage.sqlite.support import start_python
+from tests.sqlite.support import start_python
 from tests.stress.torture.five_steps import NAMES, run
 
 pytestmark = pytest.mark.slow

@@ -20,7 +20,7 @@ from typing import Any
 
 from durable_queue import DurableQueue, StoredTask, TaskStatus, task
 from durable_queue_sqlite import SqliteQueueStorage
-from tests.integrations.dask.servers import Cluster
+from tests.dask.servers import Cluster
 from tests.stress.torture import tree
 from tests.stress.torture.death import Death, Kill, Moment
 from tests.stress.torture.look import look

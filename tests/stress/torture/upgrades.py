@@ -18,8 +18,8 @@ from itertools import count
 from pathlib import Path
 
 from durable_queue import BlockingQueue, DurableQueueError, QueueStateError
-from tests.blocking.tools import Tool, job
 from tests.docs.quiet import python_path
+from tests.worker.tools import Tool, job
 
 STRANDED_AFTER = 30.0
 """For how many seconds a task may stay unfinished."""

@@ -23,7 +23,7 @@ from durable_queue import (
 )
 from durable_queue.testing import advance, crash, run_until_idle, simulate
 from tests.helpers.waiting import until
-from tests.storage.sqlite.support import run_python
+from tests.sqlite.support import run_python
 from tests.testing.simulation import shop
 from tests.testing.simulation.shop import HOUR, doze, make_queue, nap
 

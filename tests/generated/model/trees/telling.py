@@ -18,7 +18,7 @@ from durable_queue import (
 )
 from durable_queue.serialization import make_converter
 from durable_queue.testing import WRITES, FlakyStorage, crash
-from tests.engine.common import settle
+from tests.core.engine.common import settle
 from tests.generated.model.databases import Database
 from tests.generated.model.sides import Clock
 from tests.generated.model.trees.handlers import Handlers, Run

@@ -1,0 +1,78 @@
+"""How a digest names a class or a function of this library: by its own name, and not by the file that has it.
+
+Up to 0.9.0, a digest held the defining module. The names that existed then keep that text for good, so that their
+entries stay hits. The table is a stored format: its modules need not exist, and no new name belongs in it.
+"""
+
+OUR_PACKAGES = ("durable_queue", "durable_queue_sqlite")
+
+_NAMES_OF_0_9_0 = {
+    "durable_queue._methods": "BoundTaskMethod TaskMethod",
+    "durable_queue._ordering": "can_be_claimed can_expire indexed_key ready_since",
+    "durable_queue.adaptive": "AdaptiveConcurrency ConcurrencyDecision ConcurrencyReason SystemLoad",
+    "durable_queue.batches": "batched for_one_item is_batched",
+    "durable_queue.blocking": "BlockingQueue _blocking_form _enqueueing_form _waiting_form",
+    "durable_queue.calls": "Call Declaration Output TaskId",
+    "durable_queue.capabilities": """
+        Answer CacheEntry Capability ExternalChanges ForgetSteps Request SaveEntry StorageListener
+    """,
+    "durable_queue.changes": "Delete KnownDependents Preconditions Save Update WriteConflictError",
+    "durable_queue.clock": "FakeQueueClock QueueClock SystemQueueClock TimerHandle",
+    "durable_queue.dask": "DaskRunner",
+    "durable_queue.effects": """
+        MemoryEffects marker_result note_marker second_marker step_of stored_step usual_converter
+    """,
+    "durable_queue.encryption": "Keys cipher_of new_key",
+    "durable_queue.events": """
+        EventsMissed QueueEvent QueueStorageFailure TaskCancelled TaskCompleted TaskEnqueued TaskEvent
+        TaskFailed TaskHandedOff TaskPostponed TaskProgress TaskRetryScheduled TaskStarted
+    """,
+    "durable_queue.explanations": "Explanation ExplanationReason GroupExplanation ReasonKind",
+    "durable_queue.functions": "TaskFunction _wrapped task",
+    "durable_queue.gates": "ManualGate PollingGate",
+    "durable_queue.graph": "TaskGraph",
+    "durable_queue.health": """
+        AttemptDurations Consumer DrainResult Outage ProgressReport QueueHealth RecoveryReport RunState
+        Survey
+    """,
+    "durable_queue.letters": "DeadLetter DeadReason ReplayResult",
+    "durable_queue.limits": "RateLimit",
+    "durable_queue.mailbox": "Mailbox Stopwatch",
+    "durable_queue.memory": "MemoryQueueStorage",
+    "durable_queue.outcomes": "Completed Failed GateClosed HandedOff Interrupted Parked Postponed Requeued",
+    "durable_queue.plans": "FunctionPlan RunPlan",
+    "durable_queue.preview": "Preview",
+    "durable_queue.queue": "DurableQueue _guard_public_coroutines",
+    "durable_queue.retry": "RetryPolicy",
+    "durable_queue.schedules": "Schedule ScheduleRule",
+    "durable_queue.script": "forget plan run run_each",
+    "durable_queue.serialization": "JsonText PayloadCodec",
+    "durable_queue.serialization._codec": """
+        _AttrsTask _DataclassTask _ModelTask encode_result make_converter task_type_name
+    """,
+    "durable_queue.signals": "BlockingStopping Stopping stop_on_signals",
+    "durable_queue.storage": """
+        CallsUnderWay ForwardingStorage KeyHeads KeysInUse QueueStorage ReadyHead StoredMarker StoredStep
+        TaskFilter
+    """,
+    "durable_queue.storage._folding": "fold_changes fold_entries",
+    "durable_queue.storage._inline": "run_inline",
+    "durable_queue.storage._interface": "check_limit pages",
+    "durable_queue.submission": "Lookups Submission Submitter TransactionReader",
+    "durable_queue.tasks": """
+        Children DependencyFailurePolicy StoredTask TaskFailure TaskStatus effect_key format_instant
+        from_micros to_micros
+    """,
+    "durable_queue_sqlite.effects": "SqliteEffects",
+    "durable_queue_sqlite.enqueuer": "SqliteEnqueuer",
+    "durable_queue_sqlite.read_only": "ReadOnlySqliteStorage",
+    "durable_queue_sqlite.storage": "SqliteQueueStorage",
+}
+_STORED_MODULES = {name: module for module, names in _NAMES_OF_0_9_0.items() for name in names.split()}
+
+
+def module_in_digests(module: str, qualified_name: str) -> str:
+    """Return what a digest has for the module of a class or a function."""
+    if module.partition(".")[0] not in OUR_PACKAGES:
+        return module
+    return _STORED_MODULES.get(qualified_name.partition(".")[0], module)

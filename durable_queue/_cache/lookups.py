@@ -1,0 +1,192 @@
+"""Reads the entries of cached calls, and decides which stored result a call takes.
+
+Every way of asking the cache goes through `Lookups`: an attempt, the search for many hits, and the checks of a script.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, TypeVar, cast
+
+from durable_queue._cache import folders, names, sentences
+from durable_queue._cache.by_value import ByValue
+from durable_queue._cache.calls import CachedCall, CachedFunctions
+from durable_queue._cache.drift import Drift
+from durable_queue._cache.earlier_releases import upgraded, with_files_by_role
+from durable_queue._cache.entries import Result, results_in, text_of
+from durable_queue._cache.equal_calls import Turns
+from durable_queue._cache.files import names_another_file, possible_file_names_in
+from durable_queue._cache.reports import Reports
+from durable_queue._cache.states import Reason
+from durable_queue._core.engine.attempts.local import Services
+from durable_queue._core.engine.notices import Notice
+from durable_queue._core.engine.registry.task_type import TaskType
+from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.model.templates import Results
+from durable_queue._core.rules.forgetting import EMPTY
+from durable_queue._core.rules.outcomes import Completed
+from durable_queue._core.storage.capabilities import CacheEntry
+from durable_queue._core.util.held_paths import paths_in
+from durable_queue._core.util.json_text import JsonText
+
+T = TypeVar("T")
+
+
+class Hit(NamedTuple):
+    """A result as it was read, and as it will be stored."""
+
+    stored: Result
+    result: Result
+
+
+class Lookups:
+    """What the cache has found out since one start of its queue.
+
+    Args:
+        services: those of the queue's attempts.
+        say: writes the lines about why calls run again; None for the log.
+
+    Attributes:
+        by_value: serves the functions with `cache_by`.
+        turns: which calls run now, and which equal calls wait.
+    """
+
+    def __init__(self, services: Services, say: Callable[[str], None] | None = None) -> None:
+        self.storage = services.storage
+        self.registry = services.drafter.registry
+        self.clock = services.clock
+        self.threads = services.threads
+        self.turns = Turns()
+        self.by_value = ByValue(self.storage, self.registry, self.with_retries)
+        self.functions = CachedFunctions()
+        self.folders = folders.Folders()
+        self.reports = Reports(say)
+        self.drift = Drift(self.registry, services.drafter.hooks)
+        self._faults = services.faults
+        self._is_started = services.is_started
+        self._with_checked_hits: set[TaskType] = set()
+
+    async def read_entries(self, calls: Sequence[CachedCall]) -> None:
+        """Give each call the results of its entry."""
+        wanted = {call.name for call in calls}
+        if not self.folders.is_read and any(call.folder for call in calls):
+            wanted.add(folders.ENTRY)
+        entries = await self.storage.get_entries(wanted)
+        if folders.ENTRY in wanted:
+            self.folders.read(entries.get(folders.ENTRY))
+        for call in calls:
+            entry = entries.get(call.name)
+            results, call.stored_at = (results_in(entry.text), entry.stored_at) if entry else ((), None)
+            call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
+            call.has_missed = not any(map(call.state.accepts, call.results)) or refusal_of(call) is not None
+
+    def _split_files(self, call: CachedCall, result: Result) -> Result:
+        if result.returned_files or result.global_files or not result.given_files:
+            return result
+        with suppress(Exception):
+            return with_files_by_role(result, call.paths, paths_in(self._value_of(call, result)))
+        return result
+
+    async def find(self, calls: Sequence[CachedCall]) -> list[Hit | None]:
+        """Return the result that each call takes, up to the first call that takes none."""
+        return await self.in_thread(partial(leading_results, calls), if_=any(map(may_have_files, calls)))
+
+    async def check_file_names(self, hits: Sequence[tuple[CachedCall, Result]]) -> None:
+        """Look for a file name among the arguments of each function's first hit that has no note about that.
+
+        The results of earlier releases have none.
+        """
+        for call, result in hits:
+            if result.notes.has_file_name is None and call.task_type not in self._with_checked_hits:
+                self._with_checked_hits.add(call.task_type)
+                texts = possible_file_names_in(vars(call.arguments))
+                paths = [*call.paths, *call.state.paths, *(file.path for file in result.returned_files)]
+                if texts and await self.threads.run(partial(names_another_file, texts, paths)):
+                    call.task_type.notices.warn(sentences.FILE_NAME_IS_NOT_WATCHED)
+
+    def outcome_of(self, call: CachedCall, hit: Hit) -> Completed | None:
+        """Return the outcome of a hit; None if the result is damaged, or does not fit the return annotation."""
+        result, last = hit.result, call.results[0]
+        try:
+            self._value_of(call, result)
+        except Exception:  # noqa: BLE001 - damage can have any form, and the application's hooks can raise anything
+            return None
+        outcome = Completed(result_text=_text_of(result), result_facts=result.result_facts, skipped=True)
+        self.reports.used(call, result)
+        if hit.stored is not last:
+            self.reports.went_back(call, call.state.differences_of_code(last))
+        if result is not last:
+            self.attach_entry(outcome, call, result, [one for one in call.results if one is not hit.stored])
+        return outcome
+
+    def _value_of(self, call: CachedCall, result: Result) -> object:
+        return self.registry.decode_result(call.task.type, _text_of(result), result.result_facts)
+
+    def attach_entry(self, outcome: Completed, call: CachedCall, first: Result, others: list[Result]) -> None:
+        """Have the write of an outcome store the entry of its call, with these results."""
+        now = self.clock.now()
+        outcome.entry = CacheEntry(call.name, text_of(first, others), now)
+        outcome.folders_entry = self.folders.entry_with(call.folder, now)
+
+    async def reason_for(self, call: CachedCall) -> Reason | None:
+        """Return why a call has missed; None if it has not been made before."""
+        if call.results:
+            may_look = bool(call.results[1:] or call.results[0].global_files)
+            return await self.in_thread(partial(call.state.reason_against, call.results), if_=may_look)
+        # An entry without results shows that the call has been made in this directory before.
+        if call.folder is None or call.stored_at or not (others := self.folders.other_than(call.folder)):
+            return None
+        read = partial(self.storage.get_entries, list(map(call.name_in, others)))
+        elsewhere = await self.with_retries("get_entries", read)
+        return Reason([names.FOLDER]) if any(one.text != EMPTY for one in elsewhere.values()) else None
+
+    async def result_by_arguments(
+        self, task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    ) -> Result | None:
+        """Return the result that ``cache="arguments"`` has for a call of a function which now has `cache_by`."""
+        call = self.functions.call_of(task, task_type, arguments, results)
+        await self.with_retries("get_entries", partial(self.read_entries, [call]))
+        [found] = await self.find([call]) if call.results else [None]
+        return None if found is None else found.result
+
+    async def in_thread(self, look: Callable[[], T], *, if_: bool) -> T:
+        """Look at files in a thread if there may be any, so that a slow disk does not block the event loop."""
+        return cast(T, await self.threads.run(look)) if if_ else look()
+
+    async def with_retries(self, operation: str, read: Callable[[], Awaitable[T]]) -> T:
+        """Read from the storage, and wait out its failures while the queue is started."""
+        return await self._faults.retry(operation, read, while_=self._is_started)
+
+
+def leading_results(calls: Sequence[CachedCall]) -> list[Hit | None]:
+    """Do the work of `Lookups.find`, which may look at files."""
+    found: list[Hit | None] = []
+    for call in calls:
+        if not (fitting := call.state.fitting(call.results)):
+            return [*found, None]
+        best = fitting[0]
+        found.append(Hit(best, upgraded(best, call.state) if best.has_form_of_0_4_0 else best))
+    return found
+
+
+def refusal_of(call: CachedCall) -> Notice | None:
+    """Return why no call of a function can be cached, or None."""
+    if not call.state.does_code_decide:
+        return None
+    if not call.state.codes[0].scope.has_bytecode:
+        return sentences.HAS_NO_BYTECODE
+    return sentences.TOO_MANY_PATHS if len(call.state.paths) > sentences.MOST_GLOBAL_PATHS else None
+
+
+def may_have_files(call: CachedCall) -> bool:
+    """Whether the look-up of a call may have to look at files."""
+    results = filter(call.state.accepts, call.results)
+    return any(
+        one.given_files or one.returned_files or one.global_files or call.state.paths for one in results
+    )
+
+
+def _text_of(result: Result) -> JsonText | None:
+    return None if result.result_text is None else JsonText(result.result_text)

@@ -1,0 +1,1 @@
+"""Arguments and results as JSON. Begin with `codec`."""

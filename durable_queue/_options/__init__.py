@@ -1,1 +1,0 @@
-"""The keyword options that several entry points share: those of `enqueue`, and those of `register` and `task`."""

@@ -1,5 +1,0 @@
-"""A running `DurableQueue` on each storage.
-
-Most folders follow those of ``durable_queue/_engine``. `functions` has task functions and their trees, and
-`several_processes` has queues that share a file.
-"""

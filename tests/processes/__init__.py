@@ -1,0 +1,1 @@
+"""`run_in`: where a handler runs. What only a cluster has is in ``tests/dask``."""

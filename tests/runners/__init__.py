@@ -1,1 +1,0 @@
-"""`run_in`: where a handler runs. What only a cluster has is in ``tests/integrations/dask``."""

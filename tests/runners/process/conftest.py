@@ -1,1 +1,0 @@
-from tests.engine.conftest import clock, flaky, make_queue, queue, storage  # noqa: F401

@@ -1,3 +1,0 @@
-"""The fixtures of the tests with several processes."""
-
-from tests.engine.several_processes.conftest import bench, clock, file, open_queue, storage  # noqa: F401
