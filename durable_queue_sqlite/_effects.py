@@ -1,10 +1,8 @@
 """`SqliteEffects`: commit a handler's changes and their completion marker in one transaction."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 import cattrs
 
@@ -14,16 +12,14 @@ from durable_queue.serialization import JsonText
 from durable_queue.storage import KeysInUse, StoredStep
 from durable_queue.tasks import to_micros
 from durable_queue.transactional import Effects, MarkerWriter, run_sync
-from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._caller_transaction import AsyncConnection, CallerTransaction, SyncConnection
 from durable_queue_sqlite._operations import reading, step_rows
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._sql import statements as sql
 
-_T = TypeVar("_T")
 
-
-class SqliteEffects(Effects[ConnectionT_co]):
+class SqliteEffects[ConnectionT: SyncConnection | AsyncConnection](Effects[ConnectionT]):
     """Marks effects as done within the application's own transaction, in the file of the queue.
 
     A task whose effect is marked completes without a call of its handler. The marker is committed with the effect or
@@ -46,7 +42,7 @@ class SqliteEffects(Effects[ConnectionT_co]):
 
     def __init__(
         self,
-        connection: ConnectionT_co,
+        connection: ConnectionT,
         *,
         clock: QueueClock | None = None,
         converter: cattrs.Converter | None = None,
@@ -54,7 +50,7 @@ class SqliteEffects(Effects[ConnectionT_co]):
         super().__init__(clock, converter)
         self._transaction = CallerTransaction(connection)
 
-    def _run(self, name: str, work: Callable[[MarkerWriter], Coroutine[Any, Any, _T]]) -> _T | Awaitable[_T]:
+    def _run[T](self, name: str, work: Callable[[MarkerWriter], Coroutine[Any, Any, T]]) -> T | Awaitable[T]:
         """Do work in the open transaction, with the write lock held."""
         return self._transaction.run(name, lambda session: run_sync(work(_Markers(session))))
 

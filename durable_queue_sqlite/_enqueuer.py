@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Collection
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import durable_queue.transactional  # an annotation names the queues through the package, which loads them on request
 from durable_queue.storage import KeysInUse, TaskFilter
 from durable_queue.submission import Submission, TransactionReader
 from durable_queue.tasks import StoredTask
 from durable_queue.transactional import Enqueuer
-from durable_queue_sqlite._caller_transaction import CallerTransaction, ConnectionT_co
+from durable_queue_sqlite._caller_transaction import AsyncConnection, CallerTransaction, SyncConnection
 from durable_queue_sqlite._file.opening import identity
 from durable_queue_sqlite._operations import encrypting, reading, step_rows, writing
 from durable_queue_sqlite._session import Session
@@ -22,10 +22,7 @@ if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
 
-_T = TypeVar("_T")
-
-
-class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
+class SqliteEnqueuer[ConnectionT: SyncConnection | AsyncConnection](Enqueuer[ConnectionT]):
     """Enqueues within the application's own transaction, in the file of the queue.
 
         with db:
@@ -50,7 +47,7 @@ class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
 
     def __init__(
         self,
-        connection: ConnectionT_co,
+        connection: ConnectionT,
         queue: durable_queue.DurableQueue | durable_queue.BlockingQueue | None = None,
         *,
         encryption: Keys | None = None,
@@ -61,10 +58,10 @@ class SqliteEnqueuer(Enqueuer[ConnectionT_co]):
             connection, storage.path if isinstance(storage, SqliteQueueStorage) else None
         )
 
-    def _submit(self, submission: Submission[_T]) -> _T | Awaitable[_T]:
+    def _submit[T](self, submission: Submission[T]) -> T | Awaitable[T]:
         """Store a validated call, with the write lock held."""
 
-        def store(session: Session) -> _T:
+        def store(session: Session) -> T:
             tasks, answer = submission.decide(_Lookups(session, submission))
             if tasks:
                 writing.insert(session, tasks)

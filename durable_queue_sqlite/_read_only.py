@@ -1,14 +1,12 @@
 """`ReadOnlySqliteStorage`: a look at any queue file that leaves it as it is."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import AsyncIterator, Callable
 from contextlib import ExitStack, asynccontextmanager, closing
 from datetime import datetime
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import attrs
 
@@ -22,8 +20,6 @@ from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
 from durable_queue_sqlite._storage import SqliteQueueStorage
-
-_Result = TypeVar("_Result")
 
 
 class ReadOnlySqliteStorage(SqliteQueueStorage):
@@ -173,7 +169,7 @@ class _ReadOnlySession(Session):
     def ensure_log(self) -> bool:
         return False
 
-    def write(self, work: Callable[[], _Result], *, as_consumer: bool = False) -> _Result:  # noqa: ARG002
+    def write[Result](self, work: Callable[[], Result], *, as_consumer: bool = False) -> Result:  # noqa: ARG002
         _refuse(self.path)
 
     def write_requests(self, work: Callable[[sqlite3.Connection], None], timeout: float | None) -> None:

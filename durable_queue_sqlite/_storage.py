@@ -1,7 +1,5 @@
 """`SqliteQueueStorage`: tasks in one SQLite file."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket
@@ -13,7 +11,7 @@ from contextlib import suppress
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, Literal, Self, TypeVar, TypeVarTuple
+from typing import Any, Literal, Self
 
 from durable_queue.clock import check_instant
 from durable_queue.errors import CorruptRecordError, QueueInUseError, StorageClosedError
@@ -44,9 +42,6 @@ from durable_queue_sqlite._operations import encrypting, entry_rows, maintenance
 from durable_queue_sqlite._operations.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, row_format
-
-_Result = TypeVar("_Result")
-_Ts = TypeVarTuple("_Ts")
 
 _SHORT_IDS = 16
 """The most records or entries of a read for `run_inline`."""
@@ -611,17 +606,17 @@ class SqliteQueueStorage(QueueStorage):
             name, lambda session: session.records(session.fetch(statement, parameters)), is_short=is_short
         )
 
-    async def _until_staged(
-        self, name: str, query: Callable[[Session, *_Ts], _Result | None], *arguments: *_Ts
-    ) -> _Result:
+    async def _until_staged[*Ts, Result](
+        self, name: str, query: Callable[[Session, *Ts], Result | None], *arguments: *Ts
+    ) -> Result:
         """Repeat a query until all due tasks are promoted; other calls run between its batches."""
         while (found := await self._run(name, query, *arguments)) is None:
             pass
         return found
 
-    async def _consume(
-        self, name: str, operation: Callable[[Session, *_Ts], _Result], *arguments: *_Ts
-    ) -> _Result:
+    async def _consume[*Ts, Result](
+        self, name: str, operation: Callable[[Session, *Ts], Result], *arguments: *Ts
+    ) -> Result:
         """Run an operation that is for the consumer, and tell the queue when another one has taken its place."""
         try:
             return await self._run(name, operation, *arguments)
@@ -635,13 +630,13 @@ class SqliteQueueStorage(QueueStorage):
             self._connection.wake_ups.release_consumer()
             self._connection.release_lost_lock(is_working)
 
-    def _run(
+    def _run[*Ts, Result](
         self,
         name: str,
-        operation: Callable[[Session, *_Ts], _Result],
-        *arguments: *_Ts,
+        operation: Callable[[Session, *Ts], Result],
+        *arguments: *Ts,
         is_short: bool = False,
-    ) -> Awaitable[_Result]:
+    ) -> Awaitable[Result]:
         return self._open_connection().run(name, operation, *arguments, is_short=is_short)
 
     def _open_connection(self) -> Connection:

@@ -2,8 +2,6 @@
 
 # ruff: noqa: SLF001 - the attempts of one call act for each other
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from datetime import datetime

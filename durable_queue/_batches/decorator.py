@@ -4,12 +4,10 @@ The decorator turns a function of a list into a function of one item. `bind`, th
 see only that one. A queue calls the function of the list instead, for the tasks that it merges (`_batches`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 from functools import partial, wraps
 from inspect import Signature
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeAlias, TypeVar, get_origin, overload
+from typing import Any, Concatenate, Protocol, Self, get_origin, overload
 
 from durable_queue._core.functions.calls import Declaration, Output, declaration_of, source_of
 from durable_queue._core.functions.running import is_in_direct_call
@@ -29,56 +27,58 @@ from durable_queue._core.util.checks import (
 )
 from durable_queue._core.util.signatures import BATCHED, BY_POSITION, batched_of, signature_of
 from durable_queue._core.util.times import Duration
+lazy from durable_queue._core.values.functions import annotation_of
 
 MAX_SIZE = 10_000
 """The most items in one call. Each of them is a running task, and one write claims them all."""
 
-P = ParamSpec("P")
-Item = TypeVar("Item")
-R = TypeVar("R")
-Item_contra = TypeVar("Item_contra", contravariant=True)
-R_co = TypeVar("R_co", covariant=True)
 
-_Async: TypeAlias = Coroutine[Any, Any, R]
+type _Async[R] = Coroutine[Any, Any, R]
 # Pyright takes a class out of the results only if that very class stands here.
-_Results: TypeAlias = Sequence[R | Exception | BaseException] | Mapping[Any, R | Exception | BaseException]
-_Function: TypeAlias = Callable[Concatenate[Item, P], R]
+type _Results[R] = Sequence[R | Exception | BaseException] | Mapping[Any, R | Exception | BaseException]
+type _Function[Item, **P, R] = Callable[Concatenate[Item, P], R]
 
 
-class _Method(Protocol[Item_contra, P, R_co]):
+class _Method[ItemT, **P, RT](Protocol):
     """A function whose first parameter is named `self`, as `task` expects of a method."""
 
-    def __call__(_, self: Any, item: Item_contra, *args: P.args, **kwargs: P.kwargs) -> R_co: ...  # noqa: N805
+    def __call__(_, self: Any, item: ItemT, *args: P.args, **kwargs: P.kwargs) -> RT: ...  # noqa: N805
 
 
-_MethodOfList: TypeAlias = Callable[Concatenate[Any, list[Item], P], R]
+type _MethodOfList[Item, **P, R] = Callable[Concatenate[Any, list[Item], P], R]
 
 
 class _Decorator(Protocol):
     @overload
-    def __call__(
+    def __call__[Item, **P](
         self, function: _Function[list[Item], P, _Async[None]], /
     ) -> _Function[Item, P, _Async[None]]: ...
     @overload
-    def __call__(
+    def __call__[Item, **P, R](
         self, function: _Function[list[Item], P, _Async[_Results[R]]], /
     ) -> _Function[Item, P, _Async[R]]: ...
     @overload
-    def __call__(self, function: _Function[list[Item], P, None], /) -> _Function[Item, P, None]: ...
+    def __call__[Item, **P](
+        self, function: _Function[list[Item], P, None], /
+    ) -> _Function[Item, P, None]: ...
     @overload
-    def __call__(self, function: _Function[list[Item], P, _Results[R]], /) -> _Function[Item, P, R]: ...
+    def __call__[Item, **P, R](
+        self, function: _Function[list[Item], P, _Results[R]], /
+    ) -> _Function[Item, P, R]: ...
     @overload
-    def __call__(
+    def __call__[Item, **P](
         self, function: _MethodOfList[Item, P, _Async[None]], /
     ) -> _Method[Item, P, _Async[None]]: ...
     @overload
-    def __call__(
+    def __call__[Item, **P, R](
         self, function: _MethodOfList[Item, P, _Async[_Results[R]]], /
     ) -> _Method[Item, P, _Async[R]]: ...
     @overload
-    def __call__(self, function: _MethodOfList[Item, P, None], /) -> _Method[Item, P, None]: ...
+    def __call__[Item, **P](self, function: _MethodOfList[Item, P, None], /) -> _Method[Item, P, None]: ...
     @overload
-    def __call__(self, function: _MethodOfList[Item, P, _Results[R]], /) -> _Method[Item, P, R]: ...
+    def __call__[Item, **P, R](
+        self, function: _MethodOfList[Item, P, _Results[R]], /
+    ) -> _Method[Item, P, R]: ...
 
 
 def batched(
@@ -257,8 +257,6 @@ def _is_output_of_list(output: Output) -> bool:
 
 
 def _annotation_of(function: Callable[..., Any], name: str) -> Any:
-    from durable_queue._core.values.functions import annotation_of  # noqa: PLC0415 - it loads cattrs
-
     return annotation_of(function, name)
 
 

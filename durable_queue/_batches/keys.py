@@ -1,7 +1,5 @@
 """The rule that says which tasks may share a call: those with equal keys."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import NamedTuple

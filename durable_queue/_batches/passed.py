@@ -4,8 +4,6 @@ If a function's tasks have many different keys, each search would read and decod
 search also serves the next calls. And if most keys have a single task, the program gets a warning.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import islice

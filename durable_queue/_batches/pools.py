@@ -12,8 +12,6 @@ calls therefore need neither. The room is still there after their write, because
 that is not full.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
 from typing import Any

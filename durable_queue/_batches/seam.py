@@ -1,7 +1,5 @@
 """Batched functions as the engine sees them; see `batch_seam` there."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from durable_queue._batches.attempt import BatchedAttempt

@@ -4,8 +4,6 @@ It is an ordinary `claim_next`, so expiry, parking and the tasks that have to go
 only takes the places of the limits, and of the source of ready tasks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Sequence
 from collections.abc import Set as AbstractSet
 

@@ -5,12 +5,10 @@ middleware, exits and simulated time need no second implementation. The other at
 the call. Then each takes the result of its own item, or the error of the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from types import TracebackType
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from durable_queue._core.engine.limits.limiter import Start
 from durable_queue._core.functions.calls import Call
@@ -33,10 +31,7 @@ class Member(Protocol):
         """End its wait for the call, also if that wait has yet to begin."""
 
 
-M = TypeVar("M", bound=Member)
-
-
-class SharedCall(Generic[M]):
+class SharedCall[M: Member]:
     """One call, from the moment at which it takes its members out of their pool.
 
     Args:

@@ -4,8 +4,6 @@ It takes the turn of its call, so that equal calls wait, and looks the call up. 
 cache. It gives the turn back once the storage has all that this call will put into its entry.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any

@@ -11,8 +11,6 @@ A version that comes with `migrate` is about the stored form of the arguments, a
 of the earlier versions count then. A hit copies such an entry to the current version, where it outlasts `migrate`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from itertools import takewhile

@@ -4,8 +4,6 @@ An attempt takes the turn of its call, and asks `Cache.look_up` before it calls 
 of a hit, or a `Miss`, from which `Cache.remember` makes the entry afterwards. `Cache.finish` ends the turn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
 

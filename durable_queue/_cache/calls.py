@@ -1,13 +1,11 @@
 """What the cache compares of a call, apart from its files: the name of its entry, and the state of its function."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from durable_queue._cache.entries import Result, entry_name
 from durable_queue._cache.states import State
@@ -20,10 +18,8 @@ from durable_queue._core.util.held_paths import parts_of, paths_among
 from durable_queue._core.util.json_text import SCALARS, unlimited_text
 from durable_queue._core.values.functions import FunctionCodec
 from durable_queue._core.values.untyped import comparable_json
-
-if TYPE_CHECKING:
-    from durable_queue._cache.code.code import Code
-    from durable_queue._cache.code.variables import Place
+lazy from durable_queue._cache.code.code import Code
+lazy from durable_queue._cache.code.variables import Place
 
 BY_VALUE = "cache_by"
 """Stands where the other entries have their arguments and the digest of their code."""
@@ -167,8 +163,6 @@ class CachedFunctions:
 
     def _code_of(self, source: TaskType | type) -> Code:
         if source not in self._codes:
-            from durable_queue._cache.code.code import Code  # noqa: PLC0415 - most programs cache nothing
-
             if isinstance(source, TaskType):
                 self._defaults[source] = _defaults_of(source)
                 self._codes[source] = Code(source.handler, self._defaults[source], self._blanks)

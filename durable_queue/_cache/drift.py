@@ -3,20 +3,16 @@
 The result of such a call does not belong under that digest.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from durable_queue._cache import sentences
 from durable_queue._cache.calls import CachedCall
 from durable_queue._core.engine.handlers.backend import HandlerReturn
 from durable_queue._core.engine.hooks import Hooks
 from durable_queue._core.engine.registry.registry import Registry
-
-if TYPE_CHECKING:
-    from durable_queue._cache.code.changes import Changes
+lazy from durable_queue._cache.code.changes import Changes
+lazy from durable_queue._cache.code.code import changes_by
 
 
 class Degree(IntEnum):
@@ -75,7 +71,5 @@ class Drift:
 
     @cached_property
     def _changed_by_tasks(self) -> Changes:
-        from durable_queue._cache.code.code import changes_by  # noqa: PLC0415 - most programs cache nothing
-
         handlers = [one.handler for one in list(self._registry.types.values()) if one.handler]
         return changes_by([*handlers, *self._hooks.middleware])

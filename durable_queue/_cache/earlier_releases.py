@@ -1,7 +1,5 @@
 """Gives a result of release 0.4.0 the form that this release stores."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from durable_queue._cache.entries import Result

@@ -4,8 +4,6 @@ The name identifies a function and its arguments. Everything else that a result 
 keeps the same entry when a file or the code changes. The text has up to three results, the most recently used first.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from hashlib import blake2b

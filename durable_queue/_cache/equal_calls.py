@@ -5,15 +5,12 @@ waited finds the result, and no result is lost because two calls write one entry
 in bulk take no turn, but they leave out a call whose turn is taken.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
-from typing import TypeAlias
 
 from durable_queue._cache.calls import CachedCall, IdentifiedCall
 
-AnyCall: TypeAlias = CachedCall | IdentifiedCall
+type AnyCall = CachedCall | IdentifiedCall
 
 
 class Turns:

@@ -1,7 +1,5 @@
 """The files that a cached call depends on: how they are found in a value, and what is compared of each."""
 
-from __future__ import annotations
-
 import os
 import stat
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE

@@ -5,8 +5,6 @@ calls find no entries, as in a first run. One more entry lists the last director
 two cases apart.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from datetime import datetime

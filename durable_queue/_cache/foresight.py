@@ -1,7 +1,5 @@
 """Tells what the cache would find, without running a call: for a run that may go on, and for a plan."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 

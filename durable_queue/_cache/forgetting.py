@@ -1,7 +1,5 @@
 """Names the entries for `forget`. Only the caller's process can, because it has the working directory of its calls."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Finds the hits among calls that are not stored, so that `run_each` needs no task for them."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Sequence

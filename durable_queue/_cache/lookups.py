@@ -3,12 +3,10 @@
 Every way of asking the cache goes through `Lookups`: an attempt, the search for many hits, and the checks of a script.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from durable_queue._cache import folders, names, sentences
 from durable_queue._cache.by_value import ByValue
@@ -30,8 +28,6 @@ from durable_queue._core.rules.outcomes import Completed
 from durable_queue._core.storage.capabilities import CacheEntry
 from durable_queue._core.util.held_paths import paths_in
 from durable_queue._core.util.json_text import JsonText
-
-T = TypeVar("T")
 
 
 class Hit(NamedTuple):
@@ -151,11 +147,11 @@ class Lookups:
         [found] = await self.find([call]) if call.results else [None]
         return None if found is None else found.result
 
-    async def in_thread(self, look: Callable[[], T], *, if_: bool) -> T:
+    async def in_thread[T](self, look: Callable[[], T], *, if_: bool) -> T:
         """Look at files in a thread if there may be any, so that a slow disk does not block the event loop."""
         return cast(T, await self.threads.run(look)) if if_ else look()
 
-    async def with_retries(self, operation: str, read: Callable[[], Awaitable[T]]) -> T:
+    async def with_retries[T](self, operation: str, read: Callable[[], Awaitable[T]]) -> T:
         """Read from the storage, and wait out its failures while the queue is started."""
         return await self._faults.retry(operation, read, while_=self._is_started)
 

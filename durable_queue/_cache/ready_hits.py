@@ -5,8 +5,6 @@ asks for the leading hits, and completes those in one transaction. The entries t
 of the tasks that have missed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Sequence

@@ -5,8 +5,6 @@ the result, and each run that uses the result repeats their warnings. Otherwise 
 those runs that may return an outdated result.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """The cache as the engine sees it; see `cache_seam` there."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from durable_queue._cache.attempt import CachedAttempt

@@ -1,7 +1,5 @@
 """What the cache tells the user. The sentences have names from the user's code, and never a value."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from durable_queue._cache.names import PLURALS

@@ -3,22 +3,18 @@
 The functions here look at files, so they may block on a slow disk.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from hashlib import blake2b
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from durable_queue._cache import names
 from durable_queue._cache.entries import Result
 from durable_queue._cache.files import are_unchanged
-
-if TYPE_CHECKING:
-    from durable_queue._cache.code.code import Code
-    from durable_queue._cache.code.earlier_releases import EarlierCode
+lazy from durable_queue._cache.code.code import Code
+lazy from durable_queue._cache.code.earlier_releases import EarlierCode
 
 _MOST_NAMES = 100
 """How many names a result stores. Each call of the function has a copy."""

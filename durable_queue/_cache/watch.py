@@ -1,7 +1,5 @@
 """Looks at the files of one call before and after the call, and decides which of them its result depends on."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress

@@ -4,16 +4,13 @@ Details that a program can act on are attributes; the message says what went wro
 No message contains a payload, a result, a key or a group. The one exception is `StoredTraceback`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import UTC, timedelta
-from typing import Literal, TypeAlias
+from typing import Literal
+lazy from email.utils import parsedate_to_datetime
 
-from durable_queue._core.util.exports import set_module
-
-StorageErrorKind: TypeAlias = Literal[
+StorageErrorKind = Literal[
     "full",
     "locked",
     "denied",
@@ -26,7 +23,7 @@ StorageErrorKind: TypeAlias = Literal[
 ]
 """The values of `StorageError.kind`."""
 
-FailureKind: TypeAlias = Literal[
+FailureKind = Literal[
     "error",
     "payload",
     "unknown_type",
@@ -242,8 +239,6 @@ def _seconds_in(header: str) -> float | None:
 
 
 def _timestamp_in(header: str) -> float | None:
-    from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import
-
     try:
         date = parsedate_to_datetime(header)
     except OverflowError, ValueError:
@@ -429,8 +424,7 @@ class SchemaTooNewError(StorageError):
         self.supported = supported
 
 
-# A stored failure has the module of its error's class.
-set_module(
-    "durable_queue.errors",
-    *(one for one in list(globals().values()) if isinstance(one, type) and one.__module__ == __name__),
-)
+# A stored failure has the module of its error's class, so that has to be the public one.
+for _value in list(globals().values()):
+    if isinstance(_value, type) and _value.__module__ == __name__:
+        _value.__module__ = "durable_queue.errors"

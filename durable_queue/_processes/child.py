@@ -4,8 +4,6 @@ It receives the description of the main module, then pickled calls, and `CANCEL`
 kind and a value: "started", any number of "progress", perhaps "loaded", then "ended"; or "unloadable" alone.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import pickle
@@ -26,6 +24,7 @@ from durable_queue._processes import group
 from durable_queue._processes.group import Channel, task_lock
 from durable_queue._processes.log import ChildLog
 from durable_queue._processes.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
+lazy from durable_queue._cache.code.code import same_in_each_process
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
@@ -147,8 +146,6 @@ def _report_new_modules(channel: Channel, since: float) -> None:
 
 def _code_before_first_call(task_type: str, handler: object) -> Mapping[str, str]:
     """Return what the queue compares with its own code, since this process has imported the program anew."""
-    from durable_queue._cache.code.code import same_in_each_process  # noqa: PLC0415 - most programs cache nothing
-
     # A method is another object in each call, and a replaced function has the same type.
     key = task_type, getattr(handler, "__module__", None), getattr(handler, "__qualname__", None)
     if key not in _codes:

@@ -1,7 +1,5 @@
 """What the operating system does for `run_in="process"`: processes that end with their parent, and a lock per task."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """How another process imports a handler: after the initializer, and by a name that decorators may have taken."""
 
-from __future__ import annotations
-
 import inspect
 import pickle
 import sys

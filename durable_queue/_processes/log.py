@@ -1,7 +1,5 @@
 """Shows the log of the pool's processes under the command `work`, whose logging configuration they do not inherit."""
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ No existing pool does what the queue needs. Those of loky and of the standard li
 others. Neither they nor pebble end a busy process and its children when the parent is killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

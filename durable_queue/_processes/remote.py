@@ -1,7 +1,5 @@
 """Runs a handler in another process, on this machine or on a cluster, and carries its outcome back."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect
@@ -13,7 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache, lru_cache, partial
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import cattrs
 
@@ -47,11 +45,8 @@ from durable_queue._core.util.placeholders import placeholders_in
 from durable_queue._core.values.codec import encode_result, usual_converter
 from durable_queue._core.values.functions import annotation_of
 from durable_queue._core.values.values import ValueCodecs
+lazy from durable_queue._core.engine.encrypting import MarkerCipher
 
-if TYPE_CHECKING:
-    from durable_queue._core.engine.encrypting import MarkerCipher
-
-T = TypeVar("T")
 Dumps = Callable[[Any], bytes]
 
 POLL_SECONDS = 0.05
@@ -178,7 +173,7 @@ class RemoteBackend(Backend):
             raise self._dependencies.rebuild().error
         return self._dependencies
 
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         with _starting_loop:
             loop = _loop_of(self.process)
         value: T = self.submit(coroutine, loop).result().value
@@ -221,7 +216,7 @@ def _refuse(what: str) -> NoReturn:
     )
 
 
-async def _awaited(value: Awaitable[T]) -> T:
+async def _awaited[T](value: Awaitable[T]) -> T:
     return await value
 
 

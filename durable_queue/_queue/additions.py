@@ -3,30 +3,22 @@
 This module is the `Additions` of each queue. A program loads an addition only when its queue first needs it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from durable_queue._batches.seam import EngineMerging
-    from durable_queue._cache.seam import EngineCache
-    from durable_queue._core.engine.attempts.local import Services
-    from durable_queue._core.engine.encrypting import Encryption
-    from durable_queue._core.storage.interface import QueueStorage
+lazy from durable_queue._batches.seam import EngineMerging
+lazy from durable_queue._cache.seam import EngineCache
+lazy from durable_queue._core.engine.attempts.local import Services
+lazy from durable_queue._core.engine.encrypting import Encryption
+lazy from durable_queue._core.storage.interface import QueueStorage
 
 
 def new_cache(services: Services) -> EngineCache:
     """Return the cache of results."""
-    from durable_queue._cache.seam import EngineCache  # noqa: PLC0415
-
     return EngineCache(services)
 
 
 def new_merging(services: Services, wake: Callable[[], None]) -> EngineMerging:
     """Return what merges the tasks of batched functions into calls."""
-    from durable_queue._batches.seam import EngineMerging  # noqa: PLC0415
-
     return EngineMerging(services, wake)
 
 

@@ -6,8 +6,6 @@ stops a background worker, and `_background` is that worker's own part.
 
 # ruff: noqa: PLC0415 - only a program with a background worker loads the code for one
 
-from __future__ import annotations
-
 import atexit
 import contextvars
 import inspect
@@ -18,9 +16,8 @@ from concurrent.futures import Future
 from contextlib import nullcontext, suppress
 from functools import partial, wraps
 from threading import RLock
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Self, Unpack, cast, overload
 
-import durable_queue
 from durable_queue._core.clock import QueueClock, SystemQueueClock
 from durable_queue._core.engine.handlers.context import TaskContext
 from durable_queue._core.engine.methods.register import handler_decorator
@@ -48,19 +45,18 @@ from durable_queue._queue.threads.events import BlockingSubscription
 from durable_queue._queue.threads.exiting import close_unclosed, end_if_idle, unclosed, warn_if_wait_lasts
 from durable_queue._queue.threads.inline import Deadline, Fallback, InlineCalls
 from durable_queue._queue.threads.loop_thread import LoopThread
-
-P = ParamSpec("P")
-T = TypeVar("T")
-_Task = TypeVar("_Task", bound=Task)
-_Event = TypeVar("_Event", bound="durable_queue.QueueEvent")
+lazy from durable_queue._core.engine.lifecycle.until_done import UntilDone
+lazy from durable_queue._core.model.adaptive import ConcurrencyDecision
+lazy from durable_queue._core.model.events import QueueEvent
+lazy from durable_queue._core.model.health import ProgressReport
 
 
 @overload
-def _blocking_form(
+def _blocking_form[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingQueue, P], T]: ...
 @overload
-def _blocking_form(
+def _blocking_form[**P, T](
     method: Callable[Concatenate[Any, P], T],
 ) -> Callable[Concatenate[BlockingQueue, P], T]: ...
 def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -81,7 +77,7 @@ def _blocking_form(method: Callable[..., Any]) -> Callable[..., Any]:
     return blocking
 
 
-def _waiting_form(
+def _waiting_form[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]], at_least: float = 0.0
 ) -> Callable[Concatenate[BlockingQueue, P], T]:
     """Return the blocking form of a method whose `timeout` has to hold while the storage stalls the loop (S13.13)."""
@@ -104,7 +100,7 @@ def _waiting_form(
     return cast("Callable[..., T]", waiting)
 
 
-def _enqueueing_form(
+def _enqueueing_form[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
 ) -> Callable[Concatenate[BlockingQueue, P], T]:
     """Return the blocking form of a method whose `capture` has to run in the caller's thread (S25.6)."""
@@ -119,7 +115,7 @@ def _enqueueing_form(
     return cast("Callable[..., T]", enqueueing)
 
 
-def _constructor(
+def _constructor[**P](
     method: Callable[Concatenate[Any, P], None],
 ) -> Callable[[Callable[..., None]], Callable[Concatenate[BlockingQueue, P], None]]:
     """Give a constructor the signature of another one."""
@@ -191,7 +187,7 @@ class BlockingQueue:
         )
 
     @property
-    def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
+    def concurrency_decisions(self) -> list[ConcurrencyDecision]:
         """See `DurableQueue.concurrency_decisions`."""
         queue = self.asynchronous
         return self._call_or_fall_back(lambda: queue.concurrency_decisions)
@@ -300,7 +296,6 @@ class BlockingQueue:
             QueueStateError: the call comes from a task of this queue.
             StorageError: the storage cannot be read, or was deleted.
         """
-        from durable_queue._core.engine.lifecycle.until_done import UntilDone
         from durable_queue._worker.background import background_worker
         from durable_queue._worker.launcher import as_worker, file_of
 
@@ -404,7 +399,7 @@ class BlockingQueue:
             except OSError as error:
                 raise DurableQueueError(f"the worker cannot be asked to stop: {error}") from None
 
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def call[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine in the queue's event loop, and return its result.
 
         Use it to open and close resources that ``async`` task functions share.
@@ -422,7 +417,7 @@ class BlockingQueue:
                 coroutine.close()
             raise
 
-    def begin(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    def begin[T](self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
         """Start a coroutine in the queue's event loop, and return a future without waiting.
 
         This keeps a GUI from freezing, as in ``queue.begin(queue.asynchronous.cancel(task_id))``. The coroutines start
@@ -447,13 +442,13 @@ class BlockingQueue:
             coroutine.close()
             raise
 
-    def progress(self) -> dict[str, durable_queue.ProgressReport]:
+    def progress(self) -> dict[str, ProgressReport]:
         """See `DurableQueue.progress`."""
         queue, thread = self.asynchronous, self._open()
         latest = None if self._asks_consumer else Fallback(engine_of(queue).latest_progress)
-        return cast("dict[str, durable_queue.ProgressReport]", thread.call(queue.progress, fallback=latest))
+        return cast("dict[str, ProgressReport]", thread.call(queue.progress, fallback=latest))
 
-    def progress_of(self, task_id: str) -> durable_queue.ProgressReport | None:
+    def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return the latest progress report of a task's current attempt, or None.
 
         If another process is the consumer, this waits for its answer, unlike `DurableQueue.progress_of`.
@@ -477,19 +472,19 @@ class BlockingQueue:
         with without_our_frames:
             return each_of(completions_of(engine_of(self.asynchronous), task_ids, timeout), self._open)
 
-    def handler(
-        self, task_class: type[_Task], **options: Unpack[RegisterOptions]
-    ) -> Callable[[Callable[[_Task, TaskContext], T]], Callable[[_Task, TaskContext], T]]:
+    def handler[TaskT: Task, T](
+        self, task_class: type[TaskT], **options: Unpack[RegisterOptions]
+    ) -> Callable[[Callable[[TaskT, TaskContext], T]], Callable[[TaskT, TaskContext], T]]:
         """See `DurableQueue.handler`."""
         return handler_decorator(self.register, task_class, options)
 
     @overload
-    def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[durable_queue.QueueEvent]: ...
+    def subscribe(self, *, buffer: int = 1024) -> BlockingSubscription[QueueEvent]: ...
     @overload
-    def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> BlockingSubscription[_Event]: ...
-    def subscribe(
-        self, *event_types: type[durable_queue.QueueEvent], buffer: int = 1024
-    ) -> BlockingSubscription[Any]:
+    def subscribe[Event: QueueEvent](
+        self, *event_types: type[Event], buffer: int = 1024
+    ) -> BlockingSubscription[Event]: ...
+    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> BlockingSubscription[Any]:
         """Subscribe to the queue's events from now on. The arguments are those of `DurableQueue.subscribe`.
 
         Returns:
@@ -549,14 +544,14 @@ class BlockingQueue:
     if TYPE_CHECKING:
         # A ParamSpec keeps only one signature of a method with several.
         @overload
-        def enqueue(self, task: Call[T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[T]: ...
+        def enqueue[T](self, task: Call[T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[T]: ...
         @overload
         def enqueue(self, task: Task, **options: Unpack[QueueEnqueueOptions]) -> str: ...
         def enqueue(self, task: Any, **options: Any) -> Any:
             """See `DurableQueue.enqueue`."""
 
         @overload
-        def enqueue_all(
+        def enqueue_all[T](
             self, tasks: Iterable[Call[T]], **options: Unpack[SharedOptions]
         ) -> list[TaskId[T]]: ...
         @overload
@@ -567,9 +562,9 @@ class BlockingQueue:
             """See `DurableQueue.enqueue_all`."""
 
         @overload
-        def result(self, task_id: str, *, as_type: type[T], timeout: Duration | None = None) -> T: ...
+        def result[T](self, task_id: str, *, as_type: type[T], timeout: Duration | None = None) -> T: ...
         @overload
-        def result(self, task_id: TaskId[T], *, timeout: Duration | None = None) -> T: ...
+        def result[T](self, task_id: TaskId[T], *, timeout: Duration | None = None) -> T: ...
         @overload
         def result(self, task_id: str, *, as_type: Any = None, timeout: Duration | None = None) -> Any: ...
         def result(self, task_id: str, **options: Any) -> Any:
@@ -665,11 +660,11 @@ class BlockingQueue:
                 # The finalizer would keep the ended thread in memory. An outage can cause many failed openings.
                 self._finalizer.detach()
 
-    def _call_or_fall_back(self, function: Callable[[], T]) -> T:
+    def _call_or_fall_back[T](self, function: Callable[[], T]) -> T:
         """Call a function that any thread may repeat, without waiting for a stalled loop: a GUI polls these."""
         return self._call_sync(function, Fallback(function))
 
-    def _call_sync(self, function: Callable[[], T], fallback: Fallback | None = None) -> T:
+    def _call_sync[T](self, function: Callable[[], T], fallback: Fallback | None = None) -> T:
         """Call a plain function in the loop, or directly if no loop has been started."""
         if self._thread is not None and self._thread.is_current:
             return function()

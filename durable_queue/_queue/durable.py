@@ -21,11 +21,10 @@ from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from functools import partial, wraps
 from types import ModuleType, TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, cast, overload
 
 import cattrs
 
-import durable_queue
 from durable_queue._core.clock import QueueClock, TimerHandle
 from durable_queue._core.engine.client.open_writes import OpenWrite
 from durable_queue._core.engine.client.parts import Options
@@ -103,21 +102,51 @@ from durable_queue._core.util.times import Duration
 from durable_queue._core.values.codec import Task, write_result
 from durable_queue._core.values.untyped import annotation_for
 from durable_queue._queue import additions as _additions
-from durable_queue._queue.loading import load_rest
+from durable_queue._queue.loading import load_rest, load_rest_before_patches
 from durable_queue._queue.own_storage import OwnStorage
+lazy from durable_queue._cache.forgetting import calls_among, names_for
+lazy from durable_queue._core.engine.methods import replacing
+lazy from durable_queue._core.engine.methods.dead_letters import dead_letters
+lazy from durable_queue._core.engine.methods.health import Health, whole_health
+lazy from durable_queue._core.engine.methods.operations import (
+    Cancel,
+    CancelGroup,
+    CompleteHandOff,
+    DeleteTask,
+    FailHandOff,
+    Forget,
+    Hold,
+    Purge,
+    Reencrypt,
+    Release,
+    Replay,
+    Reschedule,
+    Retry,
+    RetryGroup,
+    SetSchedule,
+    Unschedule,
+)
+lazy from durable_queue._core.engine.methods.schedules import run_factory, schedule_function
+lazy from durable_queue._core.engine.methods.situation import Explain, ExplainGroup, explain_with
+lazy from durable_queue._core.engine.notices import REENCRYPT_FORGETS_CALLS
+lazy from durable_queue._core.model.adaptive import AdaptiveConcurrency, ConcurrencyDecision
+lazy from durable_queue._core.model.events import QueueEvent
+lazy from durable_queue._core.model.explanations import Explanation, GroupExplanation
+lazy from durable_queue._core.model.health import DrainResult, ProgressReport, QueueHealth
+lazy from durable_queue._core.model.letters import DeadLetter, ReplayResult
+lazy from durable_queue._core.model.limits import RateLimit
+lazy from durable_queue._core.rules import scheduling
+lazy from durable_queue._core.rules.deleting import purgeable
+lazy from durable_queue._core.rules.explaining import explain, explain_group
+lazy from durable_queue._queue.preview import Preview
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
 
 
-_Task = TypeVar("_Task", bound=Task)
-_Event = TypeVar("_Event", bound="durable_queue.QueueEvent")
-_T = TypeVar("_T")
-_Class = TypeVar("_Class", bound=type)
-_Init = TypeVar("_Init", bound=Callable[..., None])
-_Kind: TypeAlias = str | type | TaskFunction[..., Any, Any] | DjangoTask
+type _Kind = str | type | TaskFunction[..., Any, Any] | DjangoTask
 
-_LEFT_OUT = object()
+_LEFT_OUT: Any = sentinel("_LEFT_OUT")
 
 MAX_SLOTS = 1_000_000
 """The upper bound of `max_concurrent_tasks`."""
@@ -136,7 +165,7 @@ _WRITING_METHODS = {
 """The methods whose calls `close` waits for."""
 
 
-def _guard_public_coroutines(kind: _Class) -> _Class:
+def _guard_public_coroutines[Class: type](kind: Class) -> Class:
     """Have each public coroutine method open the queue's own storage, and raise its errors without our frames.
 
     A call of a writing method counts as open from its first step, so `close` also waits while it opens the storage.
@@ -167,7 +196,7 @@ def _guard_public_coroutines(kind: _Class) -> _Class:
     return kind
 
 
-def _seeing_keywords(init: _Init) -> _Init:
+def _seeing_keywords[Init: Callable[..., None]](init: Init) -> Init:
     """Check the keywords, and tell the constructor which ones were left out. Its defaults are public."""
     known = {"storage", *(init.__kwdefaults__ or ())}
 
@@ -177,7 +206,7 @@ def _seeing_keywords(init: _Init) -> _Init:
             check_keywords(options, known, init.__qualname__)
         init(self, *args, **{"rerun_interrupted": None, "max_concurrent_tasks": _LEFT_OUT, **options})
 
-    return cast(_Init, construct)
+    return cast(Init, construct)
 
 
 @_guard_public_coroutines
@@ -273,7 +302,7 @@ class DurableQueue(QueueBase):
         # mypy takes a list of different functions for a list of objects.
         tasks: Iterable[object] | ModuleType = (),
         clock: QueueClock | None = None,
-        max_concurrent_tasks: int | durable_queue.AdaptiveConcurrency = 1,
+        max_concurrent_tasks: int | AdaptiveConcurrency = 1,
         storage_retry_delay: Duration = timedelta(seconds=1),
         random_fraction: Callable[[], float] | None = None,
         id_generator: Callable[[], str] | None = None,
@@ -309,9 +338,7 @@ class DurableQueue(QueueBase):
         check_plain(process_initializer, "process_initializer")
         check_plain(resolve_type, "resolve_type")
         # An int is tested first, so that it does not load the other class.
-        if type(max_concurrent_tasks) is int or not isinstance(
-            max_concurrent_tasks, durable_queue.AdaptiveConcurrency
-        ):
+        if type(max_concurrent_tasks) is int or not isinstance(max_concurrent_tasks, AdaptiveConcurrency):
             check_count(max_concurrent_tasks, "max_concurrent_tasks", at_least=1, at_most=MAX_SLOTS)
         if max_tasks_per_process is not None:
             check_count(max_tasks_per_process, "max_tasks_per_process", at_least=1)
@@ -372,10 +399,10 @@ class DurableQueue(QueueBase):
     # Types and limits
 
     @with_declared_options
-    def register(
+    def register[TaskT: Task](
         self,
-        task_class: type[_Task] | TaskFunction[..., Any, Any],
-        handler: Callable[[_Task, TaskContext], object] | None = None,
+        task_class: type[TaskT] | TaskFunction[..., Any, Any],
+        handler: Callable[[TaskT, TaskContext], object] | None = None,
         *,
         type: str | None = None,
         retries: float | None = None,
@@ -385,7 +412,7 @@ class DurableQueue(QueueBase):
         timeout: Duration | None = None,
         rerun_interrupted: bool | None = None,
         max_concurrent: int | None = None,
-        rate_limit: durable_queue.RateLimit | Sequence[durable_queue.RateLimit] | None = None,
+        rate_limit: RateLimit | Sequence[RateLimit] | None = None,
         limit_by: Callable[..., object] | None = None,
         requires: Collection[str] = (),
         defer_on: ErrorGates | None = None,
@@ -497,9 +524,9 @@ class DurableQueue(QueueBase):
         if consumer := self._engine.consumer_if_made:
             consumer.note_registered()
 
-    def handler(
-        self, task_class: type[_Task], **options: Unpack[RegisterOptions]
-    ) -> Callable[[Callable[[_Task, TaskContext], _T]], Callable[[_Task, TaskContext], _T]]:
+    def handler[TaskT: Task, T](
+        self, task_class: type[TaskT], **options: Unpack[RegisterOptions]
+    ) -> Callable[[Callable[[TaskT, TaskContext], T]], Callable[[TaskT, TaskContext], T]]:
         """Return a decorator that registers a function as the handler of a task class.
 
         Args:
@@ -530,7 +557,7 @@ class DurableQueue(QueueBase):
     def add_rate_limit(
         self,
         name: str,
-        limit: durable_queue.RateLimit,
+        limit: RateLimit,
         *,
         types: Collection[_Kind] | None = None,
         key_of: Callable[[Any], Hashable] | None = None,
@@ -555,7 +582,7 @@ class DurableQueue(QueueBase):
         """
         self._engine.check_open()
         check_name(name, "name")
-        if not isinstance(limit, durable_queue.RateLimit):
+        if not isinstance(limit, RateLimit):
             raise TypeError(f"limit must be a RateLimit, not {type(limit).__name__}")
         check_plain(key_of, "key_of")
         names = None if types is None else self._type_names(types)
@@ -598,7 +625,7 @@ class DurableQueue(QueueBase):
     # Enqueue
 
     @overload
-    async def enqueue(self, task: Call[_T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[_T]: ...
+    async def enqueue[T](self, task: Call[T], **options: Unpack[QueueEnqueueOptions]) -> TaskId[T]: ...
     @overload
     async def enqueue(self, task: Task, **options: Unpack[QueueEnqueueOptions]) -> str: ...
     async def enqueue(self, task: Task | Call[Any], **options: Unpack[QueueEnqueueOptions]) -> str:
@@ -679,17 +706,15 @@ class DurableQueue(QueueBase):
         nodes = one_node(task, options, QueueEnqueueOptions)
         given = nodes[0].options
         if given and wants_to_replace(given):
-            from durable_queue._core.engine.methods.replacing import replace
-
             engine = self._engine
-            return await replace(nodes[0], engine.drafter, engine.dispatcher, engine.begin_enqueue)
+            return await replacing.replace(nodes[0], engine.drafter, engine.dispatcher, engine.begin_enqueue)
         ids = await self._enqueue(nodes, warns="deduplication_key" in given and given.get("replace") is None)
         return ids[FIRST]
 
     @overload
-    async def enqueue_all(
-        self, tasks: Iterable[Call[_T]], **options: Unpack[SharedOptions]
-    ) -> list[TaskId[_T]]: ...
+    async def enqueue_all[T](
+        self, tasks: Iterable[Call[T]], **options: Unpack[SharedOptions]
+    ) -> list[TaskId[T]]: ...
     @overload
     async def enqueue_all(
         self, tasks: Iterable[Task | Call[Any]], **options: Unpack[SharedOptions]
@@ -803,9 +828,6 @@ class DurableQueue(QueueBase):
                 the calls cannot be sent to that queue. Only a standby may then pass such a function, and only if the
                 consumer has the schedule with the same times.
         """
-        from durable_queue._core.engine.methods.operations import SetSchedule
-        from durable_queue._core.engine.methods.schedules import run_factory, schedule_function
-
         self._engine.begin_call()
         check_name(name, "name")
         check_kind(cron, str, "cron", "a string")
@@ -833,8 +855,6 @@ class DurableQueue(QueueBase):
         Raises:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Unschedule
-
         check_name(name, "name")
         return await self._call(Unschedule(name))
 
@@ -844,8 +864,6 @@ class DurableQueue(QueueBase):
         Raises:
             CorruptRecordError: the next run of a schedule cannot be read.
         """
-        from durable_queue._core.rules import scheduling
-
         members = await self.get_tasks(status=TaskStatus.PENDING, group=scheduling.GROUP)
         listed = {rule.name: _schedule_of(run, rule) for rule, run in scheduling.next_runs(members)}
         return sorted(listed.values(), key=lambda one: (one.next_at or _NEVER, one.name))
@@ -983,7 +1001,7 @@ class DurableQueue(QueueBase):
 
     async def drain(
         self, *, within: Duration = timedelta(0), timeout: Duration | None = None, retries: bool = False
-    ) -> durable_queue.DrainResult:
+    ) -> DrainResult:
         """Wait until no task is running or ready to start.
 
         It does not wait for a task that is postponed or handed off, or that a hold or a closed gate keeps from
@@ -1119,9 +1137,9 @@ class DurableQueue(QueueBase):
         return await self._engine.writer.read(waits.paced(waits.wait_group(group, timeout)))
 
     @overload
-    async def result(self, task_id: str, *, as_type: type[_T], timeout: Duration | None = None) -> _T: ...
+    async def result[T](self, task_id: str, *, as_type: type[T], timeout: Duration | None = None) -> T: ...
     @overload
-    async def result(self, task_id: TaskId[_T], *, timeout: Duration | None = None) -> _T: ...
+    async def result[T](self, task_id: TaskId[T], *, timeout: Duration | None = None) -> T: ...
     @overload
     async def result(self, task_id: str, *, as_type: Any = None, timeout: Duration | None = None) -> Any: ...
     async def result(self, task_id: str, *, as_type: Any = None, timeout: Duration | None = None) -> Any:
@@ -1155,12 +1173,12 @@ class DurableQueue(QueueBase):
         return self._engine.registry.result_of(task, as_type)
 
     @overload
-    def subscribe(self, *, buffer: int = 1024) -> Subscription[durable_queue.QueueEvent]: ...
+    def subscribe(self, *, buffer: int = 1024) -> Subscription[QueueEvent]: ...
     @overload
-    def subscribe(self, *event_types: type[_Event], buffer: int = 1024) -> Subscription[_Event]: ...
-    def subscribe(
-        self, *event_types: type[durable_queue.QueueEvent], buffer: int = 1024
-    ) -> Subscription[Any]:
+    def subscribe[Event: QueueEvent](
+        self, *event_types: type[Event], buffer: int = 1024
+    ) -> Subscription[Event]: ...
+    def subscribe(self, *event_types: type[QueueEvent], buffer: int = 1024) -> Subscription[Any]:
         """Subscribe to the queue's events from now on, such as `TaskCompleted`.
 
         Args:
@@ -1199,8 +1217,6 @@ class DurableQueue(QueueBase):
             TaskNotFoundError: no task with this id is stored.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Cancel
-
         check_name(task_id, "task_id")
         self._engine.cancelled_keys.note("task", task_id)
         return await self._call(Cancel(task_id, bool(force)))
@@ -1217,8 +1233,6 @@ class DurableQueue(QueueBase):
         Raises:
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import CancelGroup
-
         check_name(group, "group")
         self._engine.cancelled_keys.note("group", group)
         return await self._call(CancelGroup(group))
@@ -1269,8 +1283,6 @@ class DurableQueue(QueueBase):
                 with `in_order`, or one of its children, would run out of order.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Retry
-
         check_name(task_id, "task_id")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
         return await self._call(Retry(task_id, retry_policy, bool(dependents), bool(fresh), bool(causes)))
@@ -1303,8 +1315,6 @@ class DurableQueue(QueueBase):
             TaskStateError: the children of a task with `in_order` would run out of order. Nothing has changed.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import RetryGroup
-
         self._engine.check_can_wait("retry_group")
         check_name(group, "group")
         check_kind(retry_policy, RetryPolicy, "retry_policy", "a RetryPolicy")
@@ -1313,7 +1323,7 @@ class DurableQueue(QueueBase):
 
     async def replay(
         self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
-    ) -> durable_queue.ReplayResult:
+    ) -> ReplayResult:
         """Retry all dead letters that have one reason, or retry one task.
 
         As with `retry`, a task keeps its id and its keys. An effect that was recorded under its `idempotency_key` is
@@ -1340,14 +1350,12 @@ class DurableQueue(QueueBase):
             QueueInUseError: another queue consumes the storage, and has not taken the request.
             Exception: whatever the storage raised. The tasks that were retried before the error stay retried.
         """
-        from durable_queue._core.engine.methods.operations import Replay
-
         check_choice(task_id, reason, "reason")
         if reason is not None:
             check_kind(reason, DeadReason, "reason", "a DeadReason")
-            return await self._call(Replay(reason, bool(dependents), durable_queue.ReplayResult()))
+            return await self._call(Replay(reason, bool(dependents), ReplayResult()))
         await self.retry(task_id or "", dependents=dependents)
-        return durable_queue.ReplayResult(replayed=1)
+        return ReplayResult(replayed=1)
 
     async def hold(
         self, task_id: str | None = None, *, group: str | None = None, interrupt: bool = False
@@ -1375,8 +1383,6 @@ class DurableQueue(QueueBase):
             TypeError: not exactly one of `task_id` and `group` is given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Hold
-
         check_id_or_group(task_id, group)
         return await self._call(Hold(task_id, group, bool(interrupt)))
 
@@ -1398,8 +1404,6 @@ class DurableQueue(QueueBase):
             TypeError: not exactly one of `task_id` and `group` is given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Release
-
         check_id_or_group(task_id, group)
         return await self._call(Release(task_id, group))
 
@@ -1443,8 +1447,6 @@ class DurableQueue(QueueBase):
             QueueStateError: the consumer is too old for this call.
             EncryptionError: an extra run would copy a run from before the encryption, and this queue has no key.
         """
-        from durable_queue._core.engine.methods.operations import Reschedule
-
         check_name(task_id, "task_id")
         return await self._call(Reschedule(task_id, *checked_reschedule_options(delay, run_at, priority)))
 
@@ -1459,8 +1461,6 @@ class DurableQueue(QueueBase):
                 `in_order`, and is the first completed task after a failed or cancelled one.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import DeleteTask
-
         check_name(task_id, "task_id")
         await self._call(DeleteTask(task_id))
 
@@ -1489,9 +1489,6 @@ class DurableQueue(QueueBase):
             ValueError: one of the statuses is that of an unfinished task.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Purge
-        from durable_queue._core.rules.deleting import purgeable
-
         not_after = instant_before(self._engine.clock.now(), older_than, "older_than")
         statuses = purgeable(statuses)
         return await self._call(Purge(statuses, not_after)) if statuses else 0
@@ -1514,9 +1511,6 @@ class DurableQueue(QueueBase):
             ValueError: a function is not cached, or a call takes outputs. Nothing is removed then.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._cache.forgetting import calls_among, names_for
-        from durable_queue._core.engine.methods.operations import Forget
-
         self._engine.begin_call()
         names = await names_for(calls_among(calls), self._engine.registry, self._engine.clock)
         return await self._call(Forget(names)) if any(names) else 0
@@ -1540,9 +1534,6 @@ class DurableQueue(QueueBase):
                 been rewritten.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import Reencrypt
-        from durable_queue._core.engine.notices import REENCRYPT_FORGETS_CALLS
-
         if self._engine.encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
         for task_type in self._engine.registry.types.values():
@@ -1550,9 +1541,8 @@ class DurableQueue(QueueBase):
                 task_type.notices.warn(REENCRYPT_FORGETS_CALLS)
         return await self._call(Reencrypt(self._engine.encrypting.layer.key_ids[0]))
 
-    def preview(self) -> durable_queue.Preview:
+    def preview(self) -> Preview:
         """Return a `Preview` for dry runs. Its methods, such as ``cancel``, tell what they would change."""
-        from durable_queue._queue.preview import Preview
 
         async def open_storage() -> None:
             if not self.is_closed:
@@ -1581,8 +1571,6 @@ class DurableQueue(QueueBase):
                 function. The task stays handed off.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import CompleteHandOff
-
         self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
@@ -1607,8 +1595,6 @@ class DurableQueue(QueueBase):
             HandOffError: the task is not handed off, or it has another reference.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        from durable_queue._core.engine.methods.operations import FailHandOff
-
         self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
@@ -1781,9 +1767,9 @@ class DurableQueue(QueueBase):
         self,
         *,
         limit: int = 100,
-        after: durable_queue.DeadLetter | None = None,
+        after: DeadLetter | None = None,
         reason: DeadReason | None = None,
-    ) -> list[durable_queue.DeadLetter]:
+    ) -> list[DeadLetter]:
         """Return the failed and expired tasks, each with the reason, oldest first.
 
         Args:
@@ -1798,20 +1784,18 @@ class DurableQueue(QueueBase):
             CorruptRecordError: one of the records cannot be read.
             ValueError: `limit` is below 1.
         """
-        from durable_queue._core.engine.methods.dead_letters import dead_letters
-
         check_count(limit, "limit", at_least=1)
-        check_kind(after, durable_queue.DeadLetter, "after", "a DeadLetter")
+        check_kind(after, DeadLetter, "after", "a DeadLetter")
         check_kind(reason, DeadReason, "reason", "a DeadReason")
         self._engine.binding.bind()
         return await dead_letters(self._engine.queries, limit, after, reason)
 
-    async def progress(self) -> dict[str, durable_queue.ProgressReport]:
+    async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest progress reports of the running tasks, by id. It works from any process."""
         self._engine.binding.bind()
         return await self._engine.dispatcher.progress()
 
-    def progress_of(self, task_id: str) -> durable_queue.ProgressReport | None:
+    def progress_of(self, task_id: str) -> ProgressReport | None:
         """Return the latest known progress report of a task's current attempt, or None.
 
         This method never waits. If another process is the consumer, it asks that process, and returns the answer to an
@@ -1831,18 +1815,16 @@ class DurableQueue(QueueBase):
         mailbox = self._engine.storage.consumer_mailbox
         return None if mailbox is None else await self._engine.writer.read(mailbox.consumer())
 
-    async def health(self) -> durable_queue.QueueHealth:
+    async def health(self) -> QueueHealth:
         """Return the queue's state and load, as a `QueueHealth`.
 
         This also works while the storage fails, and the counts of tasks are then None. On SQLite, other calls wait
         while the unfinished tasks are counted.
         """
-        from durable_queue._core.engine.methods.health import Health, whole_health
-
         self._engine.binding.bind()
         return await whole_health(self._engine, await self._engine.dispatcher.ask(Health()))
 
-    async def explain(self, task_id: str) -> durable_queue.Explanation:
+    async def explain(self, task_id: str) -> Explanation:
         """Return why a task is not running, or how it ended.
 
         A change that happens during the call may be missing from the answer.
@@ -1857,15 +1839,12 @@ class DurableQueue(QueueBase):
             TaskNotFoundError: no task with this id is stored.
             CorruptRecordError: the record cannot be read.
         """
-        from durable_queue._core.engine.methods.situation import Explain, explain_with
-        from durable_queue._core.rules.explaining import explain
-
         check_name(task_id, "task_id")
         self._engine.binding.bind()
         reply = await self._engine.dispatcher.ask(Explain(task_id))
         return await explain_with(reply, self._engine, explain, task_id)
 
-    async def explain_group(self, group: str) -> durable_queue.GroupExplanation:
+    async def explain_group(self, group: str) -> GroupExplanation:
         """Return how far a group has come, and what its unfinished tasks wait for.
 
         This reads every task of the group.
@@ -1877,9 +1856,6 @@ class DurableQueue(QueueBase):
             A `GroupExplanation`, with counts and with the explanations of the first unfinished tasks. Print it to get a
             sentence, which does not name the group.
         """
-        from durable_queue._core.engine.methods.situation import ExplainGroup, explain_with
-        from durable_queue._core.rules.explaining import explain_group
-
         check_name(group, "group")
         self._engine.binding.bind()
         reply = await self._engine.dispatcher.ask(ExplainGroup(group))
@@ -1904,7 +1880,7 @@ class DurableQueue(QueueBase):
         return [*consumer.lifecycle.retention.timers, *filter(None, polls)]
 
     @property
-    def concurrency_decisions(self) -> list[durable_queue.ConcurrencyDecision]:
+    def concurrency_decisions(self) -> list[ConcurrencyDecision]:
         """The last 100 changes that an `AdaptiveConcurrency` has made, oldest first."""
         tuner = consumer.slots.tuner if (consumer := self._engine.consumer_if_made) else None
         return [] if tuner is None else list(tuner.decisions)
@@ -1925,7 +1901,7 @@ class DurableQueue(QueueBase):
         if run_in == "thread":
             return None
         if run_in == "process":
-            from durable_queue._processes.pool import ProcessRunner
+            from durable_queue._processes.pool import ProcessRunner  # noqa: PLC0415 - `start` must not load it
 
             pools = (one for one in self._engine.consumer.runners.all if isinstance(one, ProcessRunner))
             options = self._engine.options
@@ -1943,7 +1919,7 @@ class DurableQueue(QueueBase):
     def _enqueue(self, nodes: Sequence[Node], *, warns: bool = False) -> Awaitable[dict[str, str]]:
         return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_enqueue, warns=warns)
 
-    async def _call(self, operation: Operation[_T]) -> _T:
+    async def _call[T](self, operation: Operation[T]) -> T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)
 
 
@@ -1983,3 +1959,6 @@ def _statuses(status: TaskStatus | str | Collection[TaskStatus | str] | None) ->
         if not isinstance(one, TaskStatus) and one not in (words := [known.value for known in TaskStatus]):
             raise ValueError(f"there is no status {one!r}; use one of {', '.join(map(repr, words))}")
     return frozenset(one for one in TaskStatus if one in several)
+
+
+load_rest_before_patches()

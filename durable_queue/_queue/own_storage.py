@@ -9,8 +9,10 @@ import os
 import sys
 from typing import TYPE_CHECKING, TypeGuard
 
+lazy from durable_queue._core.storage.forwarding import ForwardingStorage
+lazy from durable_queue._core.storage.interface import QueueStorage
+
 if TYPE_CHECKING:
-    from durable_queue._core.storage.interface import QueueStorage
     from durable_queue.postgres._storage import PostgresQueueStorage
     from durable_queue_sqlite._storage import SqliteQueueStorage
 
@@ -43,7 +45,6 @@ async def reader_of(storage: QueueStorage) -> QueueStorage | None:
 
     The adapter of an application has no such form, and is returned as it is.
     """
-    from durable_queue._core.storage.forwarding import ForwardingStorage
     from durable_queue_sqlite import _read_only
     from durable_queue_sqlite._storage import SqliteQueueStorage
 

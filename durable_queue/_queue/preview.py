@@ -1,10 +1,8 @@
 """`Preview`: what calls would change, worked out by the real rules and never stored."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from durable_queue._core.functions.enqueue_options import checked_reschedule_options
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
@@ -16,8 +14,6 @@ from durable_queue._core.storage.boundary import StorageBoundary
 from durable_queue._core.storage.interface import QueueStorage
 from durable_queue._core.util.checks import check_id_or_group, check_name, instant_before
 from durable_queue._core.util.times import Duration
-
-_T = TypeVar("_T")
 
 
 class Preview:
@@ -108,7 +104,7 @@ class Preview:
                     break
         return total
 
-    async def _try(self, rule: Coroutine[Any, Any, _T]) -> _T:
+    async def _try[T](self, rule: Coroutine[Any, Any, T]) -> T:
         mark = len(self._tx.journal)
         try:
             if self._open is not None:

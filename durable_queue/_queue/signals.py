@@ -1,7 +1,5 @@
 """Stop a queue gracefully on SIGINT and SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -10,8 +10,6 @@ process pool wait, and the worker stays for them. It tries the restart again whe
 reports, and the next `ensure_worker` replaces it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,7 +1,5 @@
 """The command of a background worker: how it is started, and what the new process learns about its launch."""
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

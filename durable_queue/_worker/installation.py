@@ -1,7 +1,5 @@
 """Which copy of a tool a worker runs, and whether a caller's command would run the same one."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import sys

@@ -4,8 +4,6 @@
 `_outdated_worker` has what a caller does first, if the files of the worker have changed.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import subprocess

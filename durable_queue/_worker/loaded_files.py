@@ -1,7 +1,5 @@
 """The files that a worker was loaded from, and whether they have changed since (S13.21)."""
 
-from __future__ import annotations
-
 import math
 import os
 import sys

@@ -1,7 +1,5 @@
 """The file that takes the output of a background worker."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import logging

@@ -5,8 +5,6 @@ the caller dismisses it and starts its own command. A caller replaces no other w
 another folder and other variables.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from datetime import timedelta

@@ -7,8 +7,6 @@ the lock. So the record alone does not show that its worker is still there.
 Each further line is a `Mark` with the id of a record. Workers and callers append them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import threading

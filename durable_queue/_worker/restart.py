@@ -10,8 +10,6 @@ If the command ends without a report, the restart has *failed*. A worker whose f
 its older tasks. Any other worker would fail those tasks, so it only tries its command again for some minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from abc import ABC, abstractmethod

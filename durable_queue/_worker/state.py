@@ -16,8 +16,6 @@ It also counts as a report, because the callers that are waiting came before the
 `_worker_record` has what a worker publishes about its files.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import struct

@@ -1,7 +1,5 @@
 """`DaskRunner`. `_call` runs on the cluster, and `_watch` follows the calls from the queue's process."""
 
-from __future__ import annotations
-
 try:
     from distributed import Client
     from distributed.comm.addressing import parse_address

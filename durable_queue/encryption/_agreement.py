@@ -4,8 +4,6 @@ The programs that share a store may have different keys during a rotation. A pro
 consumer has too, so the store lists the keys that are in use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 

@@ -1,7 +1,5 @@
 """The keys that an application gives to its queue."""
 
-from __future__ import annotations
-
 import base64
 import os
 from collections.abc import Iterable

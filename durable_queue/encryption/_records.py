@@ -4,8 +4,6 @@ A stored record is encrypted wholly or not at all, and its payload tells which. 
 worded itself stay plain, because a program without a key adds those too.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The encrypted parts of a request: its arguments, and the value of its answer."""
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from typing import Any

@@ -5,8 +5,6 @@ encrypted anew. Only then are the old keys removed from the keys in use. If a ro
 from the beginning and finds less to do.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """The keys of a queue as its engine sees them; see `Encryption` there."""
 
-from __future__ import annotations
-
 from os import urandom
 
 from durable_queue._core.model.tasks import StoredTask, effect_key

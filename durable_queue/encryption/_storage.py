@@ -4,12 +4,10 @@ Submissions, effect markers and requests do not go through this wrapper. The cod
 itself, with `EncryptedStorage.cipher`.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 import attrs
 
@@ -26,9 +24,6 @@ from durable_queue.encryption import _agreement as agreement
 from durable_queue.encryption import _records as records
 from durable_queue.encryption._cipher import Cipher, decrypt_if_encrypted, entry_place, step_place
 from durable_queue.encryption._records import Pair
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 MIN_RECENT, MAX_RECENT, MAX_RECENT_TEXT = 4, 1024, 4 * 1024 * 1024
 """How many active records are kept in both forms, and how many characters of their payloads."""
@@ -137,14 +132,14 @@ class EncryptedStorage(ForwardingStorage):
 
     # Reads
 
-    async def forward(
+    async def forward[**P, T](
         self,
         name: str,  # noqa: ARG002 - what a call returns says all
-        method: Callable[_P, Awaitable[_T]],
+        method: Callable[P, Awaitable[T]],
         /,
-        *args: _P.args,
-        **options: _P.kwargs,
-    ) -> _T:
+        *args: P.args,
+        **options: P.kwargs,
+    ) -> T:
         if isinstance(after := options.get("after"), StoredTask):
             options["after"] = records.without_contents(after)
         answer: Any = await method(*args, **options)
@@ -154,7 +149,7 @@ class EncryptedStorage(ForwardingStorage):
             answer = [self._plain(one) for one in answer]
         elif isinstance(answer, Mapping):
             answer = {key: self._plain(one) for key, one in answer.items()}
-        return cast(_T, self._plain(answer))
+        return cast(T, self._plain(answer))
 
     async def get_markers(self, tasks: Collection[StoredTask]) -> dict[str, JsonText | None]:
         found = await super().get_markers([records.without_contents(task) for task in tasks])
@@ -190,7 +185,7 @@ class EncryptedStorage(ForwardingStorage):
             return error.with_traceback(None)
         return None
 
-    def _plain(self, stored: _T) -> _T | StoredTask:
+    def _plain[T](self, stored: T) -> T | StoredTask:
         """Return the plain form of a record, and any other value as it is."""
         if not isinstance(stored, StoredTask):
             return stored

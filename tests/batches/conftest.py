@@ -5,6 +5,13 @@ import asyncio
 import pytest
 
 from durable_queue import batched, task
+from tests.core.engine.conftest import clock as clock
+from tests.core.engine.conftest import flaky as flaky
+from tests.core.engine.conftest import make_queue as make_queue
+from tests.core.engine.conftest import notes as notes
+from tests.core.engine.conftest import programs as programs
+from tests.core.engine.conftest import queue as queue
+from tests.core.engine.conftest import storage as storage
 from tests.helpers.settling import settle
 from tests.helpers.waiting import eventually
 

@@ -24,15 +24,6 @@ def test_the_start_is_encoded_when_set_and_never_compared():
     assert StoredTask.from_json(task.to_json()).started_at == copy.deepcopy(task).started_at == T0
 
 
-def test_a_record_that_was_pickled_without_start_and_name_has_neither():
-    state = make_task().__getstate__()
-    del state["started_at"], state["name"], state["attempts_reset"]
-    task = object.__new__(StoredTask)
-    task.__setstate__(state)
-
-    assert (task, task.started_at, task.name, task.attempts_reset) == (make_task(), None, None, False)
-
-
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [

@@ -15,7 +15,7 @@ from tests.sqlite.earlier_program import earlier_program
 
 pytestmark = pytest.mark.slow
 
-PINNED = Path(__file__).parents[1] / "caching" / "pinned"
+PINNED = Path(__file__).parents[1] / "cache" / "pinned"
 CACHED_SCRIPT = """
 import sys
 import durable_queue

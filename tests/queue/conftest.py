@@ -8,11 +8,8 @@ from durable_queue import BlockingQueue, MemoryQueueStorage
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.core.engine.several_processes.conftest import clock as clock
 from tests.core.engine.several_processes.conftest import file as file
-from tests.docs.quiet import python_path
 from tests.helpers.support import ThirteenMethodStorage, Work
 from tests.helpers.threads import new_threads
-from tests.helpers.waiting import DEADLINE
-from tests.worker.tools import Rig
 
 
 @pytest.fixture(params=["memory", "sqlite", "thirteen"])
@@ -44,20 +41,6 @@ def make_queue(clock):
 @pytest.fixture
 def queue(make_queue):
     return make_queue()
-
-
-@pytest.fixture
-def tool(make_queue, tmp_path, monkeypatch):
-    """A command-line tool with a real background worker."""
-    monkeypatch.setenv("PYTHONPATH", python_path())
-    # A busy machine may start Python slowly.
-    monkeypatch.setattr("durable_queue._worker.launcher.PATIENCE", DEADLINE)
-    tool = Rig(tmp_path, make_queue)
-    tool.edit()
-    yield tool
-    for flag in tmp_path.glob("stay-*"):
-        flag.unlink()
-    tool.queue.stop_worker(grace=0)
 
 
 async def running_loop():

@@ -7,8 +7,6 @@ Without this, the second run of a pipeline would repeat work. That run takes the
 variable stays blank. The second stage would find another value than in the first run, and would run again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import suppress
 

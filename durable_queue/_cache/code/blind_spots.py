@@ -1,7 +1,5 @@
 """Finds what a function may depend on and the cache cannot compare, so that the user can be told."""
 
-from __future__ import annotations
-
 import logging
 import sys
 import threading

@@ -4,8 +4,6 @@ Variables are matched by name, so the answer is approximate. The answer alone ne
 cache uses it to tell a value that the functions change themselves from a setting that the program has changed.
 """
 
-from __future__ import annotations
-
 import dis
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import pairwise

@@ -1,7 +1,5 @@
 """All that the cache knows about the code of one function or class, taken at one moment."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 The user's functions and classes are taken apart. Those of libraries count by their names.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from annotationlib import Format, get_annotations

@@ -4,8 +4,6 @@ They must stay the same, byte for byte. Otherwise an upgrade would repeat cached
 whatever that release did not look at. The few differences within a loop are branches on `Scope.as_in_0_4_0`.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections import OrderedDict

@@ -5,8 +5,6 @@ Which folder goes with which name is not known, so all pairs count.
 
 # ruff: noqa: PTH112, PTH113, PTH118, PTH119, PTH120 - a Path may raise for a text that is no name
 
-from __future__ import annotations
-
 import dis
 import os
 import re

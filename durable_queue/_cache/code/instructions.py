@@ -1,7 +1,5 @@
 """Read a code object: what it does apart from its layout in the source, and which outer variables it uses."""
 
-from __future__ import annotations
-
 import dis
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 Digests are a stored format, so the pieces must add up to the very same bytes as the whole label.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from operator import length_hint
 from typing import Any

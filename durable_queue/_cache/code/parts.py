@@ -5,8 +5,6 @@ function or a class, only the name of that one goes into its digest. So an edit 
 alone, and the cache can say what has changed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

@@ -4,8 +4,6 @@ Every item of a collection counts, because the code may take any of them. An att
 So a function that reads ``self.template`` does not depend on the file ``self.report``, which each run writes anew.
 """
 
-from __future__ import annotations
-
 import os
 from collections import ChainMap, UserDict, UserList, defaultdict
 from collections.abc import Iterable, Mapping

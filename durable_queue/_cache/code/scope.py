@@ -1,7 +1,5 @@
 """Which modules count as the code of a cached function: its own module, and all others that the user has written."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ A setting is a variable that a cached function reads, and that no task changes. 
 so a large one is only checked for being the same object.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from durable_queue._cache.code.changes import Changes

@@ -3,8 +3,6 @@
 If a release described a value differently, the cached calls that depend on it would run again after the upgrade.
 """
 
-from __future__ import annotations
-
 import re
 from collections import OrderedDict, deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The values that a function reads from its globals, its closure and the environment."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ The value is the root of a graph: a function leads to its constants, a list to i
 node, and this module walks the graph in an order that every process repeats.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import sys

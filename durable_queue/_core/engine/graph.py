@@ -1,7 +1,5 @@
 """`TaskGraph`: named tasks and their dependencies, to be enqueued as a whole."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Any, Unpack

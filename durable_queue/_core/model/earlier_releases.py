@@ -3,8 +3,6 @@
 The names and texts below are stored formats: they stay as they are when the code that they came from changes.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Empties entries of the cache for `forget`. The caller names them, so the rule needs none of the functions."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from durable_queue._core.rules.transaction import Transaction

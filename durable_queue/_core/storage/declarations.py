@@ -1,7 +1,5 @@
 """What a storage declares in `capabilities`, and the checks that the declaration fits the storage."""
 
-from __future__ import annotations
-
 from itertools import takewhile
 
 from durable_queue._core.storage.capabilities import Capability

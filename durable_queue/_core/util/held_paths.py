@@ -1,7 +1,5 @@
 """Finds the paths at any depth of a value."""
 
-from __future__ import annotations
-
 import os
 from collections import deque
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Looks at the lazy imports of an application's module, and loads as few of them as it can."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The files of loaded modules, and how those of the process pool get to a background worker."""
 
-from __future__ import annotations
-
 import inspect
 from collections import deque
 from pathlib import Path

@@ -3,8 +3,6 @@
 A global may be a lazy proxy, which connects to a server when it is asked for any attribute, even by `isinstance`.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 import types

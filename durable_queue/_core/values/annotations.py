@@ -1,7 +1,5 @@
 """What annotations mean: the types of fields with strings evaluated, type variables filled in and aliases opened."""
 
-from __future__ import annotations
-
 import dataclasses
 import re
 import sys
@@ -35,8 +33,6 @@ from cattrs.cols import is_namedtuple
 
 from durable_queue._core.util.checks import is_hashable
 from durable_queue._core.values.pydantic import all_marks, field_infos, is_model, is_of
-
-_T = TypeVar("_T")
 
 _READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
 
@@ -135,11 +131,11 @@ def union_of(members: Iterable[Any]) -> Any:
     return Union[tuple(members)]  # noqa: UP007  # not every annotation supports `|`
 
 
-def cached(function: Callable[..., _T]) -> Callable[..., _T]:
+def cached[T](function: Callable[..., T]) -> Callable[..., T]:
     """Return a function of annotations that remembers its answers; not every annotation is hashable."""
     remembering = lru_cache(1024)(function)
 
-    def call(*annotations: Any) -> _T:
+    def call(*annotations: Any) -> T:
         try:
             hash(annotations)
         except TypeError:

@@ -1,11 +1,9 @@
 """From a task or a result to its JSON text, and back."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any, ClassVar, Generic, Protocol, TypeAlias, TypeVar
+from typing import Any, ClassVar, Protocol
 
 import cattrs
 from cattrs.errors import (
@@ -35,8 +33,6 @@ from durable_queue._core.values.round_trip import Comparison, Problem, are_equal
 from durable_queue._core.values.warnings import hold_back_warnings
 from durable_queue._core.values.zones import OnLostZone
 
-_T = TypeVar("_T")
-
 _MAX_SHORT_STRING = 2**20
 _MAX_SMALL_NUMBER = 2**64
 _CONTAINERS = frozenset({list, tuple, dict})
@@ -60,7 +56,7 @@ class _ModelTask(Protocol):
     __pydantic_core_schema__: ClassVar[Any]
 
 
-Task: TypeAlias = _AttrsTask | _DataclassTask | _ModelTask
+Task = _AttrsTask | _DataclassTask | _ModelTask
 """For annotations: an instance of an attrs class, a dataclass or a pydantic model."""
 
 
@@ -102,7 +98,7 @@ def task_type_name(task_class: type, type_: str | None = None) -> str:
     return check_name(type_, "type")
 
 
-class PayloadCodec(Generic[_T]):
+class PayloadCodec[T]:
     """Turns tasks of one class into canonical JSON text and back.
 
     Args:
@@ -116,11 +112,11 @@ class PayloadCodec(Generic[_T]):
         TypeError: `task_class` is not such a class, or the converter does not know the type of one of its fields.
     """
 
-    def __init__(self, converter: cattrs.Converter, task_class: type[_T]) -> None:
+    def __init__(self, converter: cattrs.Converter, task_class: type[T]) -> None:
         self._codec = ClassCodec(converter, task_class, Delivered())
         self.task_class = task_class
 
-    def encode(self, task: _T) -> JsonText:
+    def encode(self, task: T) -> JsonText:
         """Return the canonical JSON text of a task, after checking that it decodes to an equal task.
 
         Tasks are compared with ``==``, or field by field if the class does not define equality.
@@ -131,7 +127,7 @@ class PayloadCodec(Generic[_T]):
         """
         return self._codec.write(task)[0]
 
-    def decode(self, text: str) -> _T:
+    def decode(self, text: str) -> T:
         """Return a new task decoded from a payload.
 
         Raises:
@@ -141,7 +137,7 @@ class PayloadCodec(Generic[_T]):
         return self._codec.read(json_text.decode(text), {})
 
 
-class ClassCodec(Generic[_T]):
+class ClassCodec[T]:
     """Does what `PayloadCodec` does, together with the facts that a record keeps beside the text.
 
     Args:
@@ -150,7 +146,7 @@ class ClassCodec(Generic[_T]):
         delivered: the subclasses and keys that it accepts although they are not declared.
     """
 
-    def __init__(self, converter: cattrs.Converter, task_class: type[_T], delivered: Delivered) -> None:
+    def __init__(self, converter: cattrs.Converter, task_class: type[T], delivered: Delivered) -> None:
         self._converter, self._delivered = converter, delivered
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
@@ -179,7 +175,7 @@ class ClassCodec(Generic[_T]):
         self._paths = [name for name, kind in (self._scalars or {}).items() if kind is Path]
         self._may_hide_state = None if self._scalars is None else hidden_state_test(task_class)
 
-    def write(self, task: _T, on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
+    def write(self, task: T, on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
         """Return the text of a task and the facts about it; see `PayloadCodec.encode`."""
         if type(task) is not self.task_class:
             raise TypeError(
@@ -228,7 +224,7 @@ class ClassCodec(Generic[_T]):
         # Raised outside the handler, so that no chained exception carries the value.
         raise _refusal(task, *problem)
 
-    def _difference(self, task: _T, again: _T, text: JsonText) -> Problem | None:
+    def _difference(self, task: T, again: T, text: JsonText) -> Problem | None:
         """Return what has changed in a task that is not equal to what has come back; None if nothing matters."""
         comparison = Comparison(self._delivered)
         found = comparison.difference(task, again, self.task_class)
@@ -237,7 +233,7 @@ class ClassCodec(Generic[_T]):
         is_same = Unordered(json_text.encode(self._unstructure(again))) == Unordered(text)
         return None if is_same else ("does not come back equal", "$")
 
-    def read(self, data: Any, facts: Facts) -> _T:
+    def read(self, data: Any, facts: Facts) -> T:
         """Return a new task from the JSON value of a payload; see `PayloadCodec.decode`."""
         try:
             if type(data) is not dict:
@@ -248,14 +244,14 @@ class ClassCodec(Generic[_T]):
                 except UnicodeDecodeError:
                     # Windows cannot read every file name that POSIX has stored. The hooks' error names the field.
                     pass
-            task: _T = read_with_facts(self._structure, data, self.task_class, facts)
+            task: T = read_with_facts(self._structure, data, self.task_class, facts)
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = _explain(error, self.task_class)
         else:
             return task
         raise PayloadError(*problem)
 
-    def _small_scalars(self, task: _T) -> tuple[dict[str, Any] | None, int]:
+    def _small_scalars(self, task: T) -> tuple[dict[str, Any] | None, int]:
         """Return the JSON of a task and the total length of its strings; None if it needs hooks or a check."""
         if self._scalars is None:
             return None, 0
@@ -273,7 +269,7 @@ class ClassCodec(Generic[_T]):
             fields[name] = value
         return fields if length < _MAX_SHORT_STRING else None, length
 
-    def _from_scalars(self, value: dict[str, Any]) -> _T:
+    def _from_scalars(self, value: dict[str, Any]) -> T:
         if self._paths:
             value = value.copy()
             for name in self._paths:

@@ -4,8 +4,6 @@ They replace the hooks of cattrs, which accept any iterable, quote values in err
 annotations.
 """
 
-from __future__ import annotations
-
 import collections.abc
 import math
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
@@ -13,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import pairwise
-from typing import Any, TypeAlias, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import cattrs
 from cattrs.fns import identity
@@ -75,8 +73,8 @@ class Inside(Exception):  # noqa: N818  # a wrapper that locates another error
         self.error = error
 
 
-Read: TypeAlias = Callable[[Any, Any], Any]
-Write: TypeAlias = Callable[[Any], Any]
+type Read = Callable[[Any, Any], Any]
+type Write = Callable[[Any], Any]
 
 
 class Writer(partial[Any]):

@@ -4,8 +4,6 @@ cattrs coerces by default: ``int("7")``, ``bool(1)``. These read hooks check the
 Write hooks pass a value of the wrong type through, so that the JSON check or the round trip reports it with its path.
 """
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import inspect

@@ -1,7 +1,5 @@
 """What a queue has given to the application beyond its annotations; `_passing_on` says why that is kept."""
 
-from __future__ import annotations
-
 
 class Delivered:
     """The parts of values that the application may pass on although it has not declared them.

@@ -4,8 +4,6 @@ The fields of a class are stored sorted, because the stored text names cache ent
 an object as a dict expects the order of the class, as `dataclasses.asdict` gives it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, get_args
 

@@ -1,7 +1,5 @@
 """From the arguments and results of a task function to JSON text and back, by its annotations."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from contextlib import suppress

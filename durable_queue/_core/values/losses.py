@@ -4,8 +4,6 @@ The queue reads each value back before it stores it, and refuses one that differ
 some state, such as the `maxlen` of a deque. Programs store such values today, so they get a warning and no error.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -31,7 +29,7 @@ from durable_queue._core.values.pydantic import field_value, is_model, is_root_m
 from durable_queue._core.values.warnings import warn_once
 from durable_queue._core.values.zones import OnLostZone, differs_in_utc
 
-_MISSING = object()
+_MISSING = sentinel("_MISSING")
 _ADDRESS = r" at 0x[0-9a-fA-F]+"
 _BOOKKEEPING = ("__", "_attrs_")
 """How the attributes begin that Python and attrs keep in an instance."""

@@ -4,8 +4,6 @@ An output is stored as JSON by the first annotation, and decoded by the second. 
 would come back as something else without any error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import date, time, timedelta
 from decimal import Decimal

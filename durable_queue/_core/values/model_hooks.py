@@ -5,8 +5,6 @@ Its own JSON is made for other readers: it masks secrets, drops excluded fields,
 and sets in any order. So it is used only where nothing else can be read back.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Collection
 from typing import Annotated, Any

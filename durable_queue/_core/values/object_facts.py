@@ -4,15 +4,13 @@ A cattrs hook gets only a value, and does not know where that value lies. So the
 hook share a table, which knows each JSON object by its identity.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from durable_queue._core.model.facts import Facts, facts_at, members_of
 
-_Table: TypeAlias = dict[int, tuple[object, Facts]]
+type _Table = dict[int, tuple[object, Facts]]
 """By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again."""
 
 

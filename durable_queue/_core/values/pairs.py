@@ -1,7 +1,5 @@
 """Matches the members of a stored type with the members of another type that reads it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from durable_queue._core.values.annotations import (

@@ -7,8 +7,6 @@ A value that has arrived can always be passed on. So where the subclass cannot b
 here write the base class and do not refuse the value. `_losses` then warns.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress

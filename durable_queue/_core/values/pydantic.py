@@ -1,7 +1,5 @@
 """Recognizes the classes and annotations of pydantic, without importing it."""
 
-from __future__ import annotations
-
 import sys
 from typing import Annotated, Any, get_args, get_origin
 

@@ -1,7 +1,5 @@
 """Strict cattrs hooks for pydantic's annotations other than models: secrets, constraints, URLs and the like."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime

@@ -1,14 +1,12 @@
 """Finds where a task does not come back from JSON as its annotations promise."""
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict, deque
 from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime
 from itertools import count, cycle
-from typing import Any, TypeAlias, get_args
+from typing import Any, get_args
 
 from durable_queue._core.util import json_text
 from durable_queue._core.util.json_text import SCALARS
@@ -31,7 +29,7 @@ from durable_queue._core.values.annotations import (
 from durable_queue._core.values.delivered import Delivered
 from durable_queue._core.values.pydantic import field_value, is_model, without_arguments
 
-Problem: TypeAlias = tuple[str, str]
+type Problem = tuple[str, str]
 """A reason and a path."""
 
 # Needed for each task whose list comes back as a tuple, and resolving annotations is slow.

@@ -4,10 +4,8 @@ JSON does not say which class a value had. The function that has made the output
 reader's annotation is narrowed: each base class in it is replaced by the subclass that the function returns there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import Any, TypeAlias, TypedDict, cast, get_args
+from typing import Any, TypedDict, cast, get_args
 
 from durable_queue._core.util.json_text import SCALARS
 from durable_queue._core.values.annotations import (
@@ -33,7 +31,7 @@ from durable_queue._core.values.pairs import is_record, member_pairs
 from durable_queue._core.values.pydantic import without_arguments
 from durable_queue._core.values.round_trip import cached_alternatives, cached_field_types, typed_parts
 
-_Pairs: TypeAlias = tuple[tuple[Any, Any], ...]
+type _Pairs = tuple[tuple[Any, Any], ...]
 
 
 def narrowed(made: Any, read: Any, outer: _Pairs = ()) -> Any:

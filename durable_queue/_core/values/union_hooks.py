@@ -3,14 +3,12 @@
 A union is stored as the form of its member, with nothing added, so reading has to recognize the member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import cache, partial
 from types import NoneType
-from typing import Any, TypeAlias, get_args
+from typing import Any, get_args
 
 import cattrs
 from cattrs.disambiguators import create_default_dis_func
@@ -43,7 +41,7 @@ from durable_queue._core.values.pydantic import is_model, is_root_model, is_vali
 from durable_queue._core.values.round_trip import are_equal
 from durable_queue._core.values.warnings import float_or_warn, hold_back_warnings, warn_once
 
-_Literals: TypeAlias = dict[tuple[type, Any], Any]
+type _Literals = dict[tuple[type, Any], Any]
 
 
 class ByTrial(partial[Any]):

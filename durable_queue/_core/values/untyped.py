@@ -1,7 +1,5 @@
 """Describes values that have no declared type."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from collections.abc import Set as AbstractSet

@@ -1,11 +1,9 @@
 """From single values to JSON text and back, by their annotations."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import cattrs
 
@@ -37,7 +35,7 @@ from durable_queue._core.values.misreading import (
 from durable_queue._core.values.subclasses import narrowed, note_undeclared
 from durable_queue._core.values.zones import OnLostZone
 
-ReturnsOf: TypeAlias = Callable[[str], Any]
+type ReturnsOf = Callable[[str], Any]
 """Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
 
 _BEFORE, _AFTER = '{"value":', "}"

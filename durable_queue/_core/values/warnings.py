@@ -1,7 +1,5 @@
 """Logs the warnings of the hooks, once for each converter. They name types and fields, and never a value."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -1,13 +1,10 @@
 """Tells whether it matters that a datetime comes back in UTC."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TypeAlias
 
-OnLostZone: TypeAlias = Callable[[], object] | None
+type OnLostZone = Callable[[], object] | None
 """Called for each such datetime that is written. Only the caller knows which function to name in a warning."""
 
 

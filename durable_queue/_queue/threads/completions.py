@@ -1,7 +1,5 @@
 """The blocking form of `as_completed`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from typing import NoReturn
 

@@ -1,25 +1,23 @@
 """Events for threads that block."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from typing import Generic, Self
+from typing import Self
 
-import durable_queue
 from durable_queue._core.clock import QueueClock, within
-from durable_queue._core.engine.events.subscriptions import Event_co, Subscription
+from durable_queue._core.engine.events.subscriptions import Subscription
 from durable_queue._core.errors import QueueClosedError
 from durable_queue._core.util.checks import check_optional_delay
 from durable_queue._core.util.times import Duration
 from durable_queue._queue.threads.inline import Deadline, Fallback
 from durable_queue._queue.threads.loop_thread import LoopThread
+lazy from durable_queue._core.model.events import EventsMissed, QueueEvent
 
 
-class BlockingSubscription(Generic[Event_co]):
+class BlockingSubscription[Event: QueueEvent = QueueEvent]:
     """The events that one subscriber has not taken yet: a context manager and an iterator.
 
     Iteration waits for the next event and ends when the queue is closed, after what was delivered before. As with
@@ -28,7 +26,7 @@ class BlockingSubscription(Generic[Event_co]):
 
     def __init__(
         self,
-        events: Subscription[Event_co],
+        events: Subscription[Event],
         clock: QueueClock,
         open_thread: Callable[[], LoopThread],
         call_sync: Callable[[Callable[[], None], Fallback], None],
@@ -36,7 +34,7 @@ class BlockingSubscription(Generic[Event_co]):
         self._events = events
         self._clock, self._open, self._call_sync = clock, open_thread, call_sync
         # Filled in the loop, so that no event is lost when the reader is interrupted before it has the reply.
-        self._taken: deque[Event_co | durable_queue.EventsMissed] = deque()
+        self._taken: deque[Event | EventsMissed] = deque()
 
     def __enter__(self) -> Self:
         return self
@@ -52,13 +50,13 @@ class BlockingSubscription(Generic[Event_co]):
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Event_co | durable_queue.EventsMissed:
+    def __next__(self) -> Event | EventsMissed:
         try:
             return self.get()
         except QueueClosedError:
             raise StopIteration from None
 
-    def get(self, *, timeout: Duration | None = None) -> Event_co | durable_queue.EventsMissed:
+    def get(self, *, timeout: Duration | None = None) -> Event | EventsMissed:
         """Wait for the next event and return it.
 
         Args:
@@ -85,7 +83,7 @@ class BlockingSubscription(Generic[Event_co]):
                 if not self._taken:
                     raise
 
-    def take(self) -> list[Event_co | durable_queue.EventsMissed]:
+    def take(self) -> list[Event | EventsMissed]:
         """Return the buffered events without waiting."""
         try:
             self._call_sync(self._collect, Fallback(self._collect))

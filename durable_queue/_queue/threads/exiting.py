@@ -1,19 +1,15 @@
 """The end of a program: closes the queues that are still open, and says what a close waits for after Ctrl+C."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from datetime import timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from durable_queue._core.clock import SystemQueueClock
 from durable_queue._core.model.states import RunState
 from durable_queue._queue.threads.loop_thread import LoopThread
-
-if TYPE_CHECKING:
-    from durable_queue._core.engine.loop.slots import Slots
+lazy from durable_queue._core.engine.loop.slots import Slots
 
 logger = logging.getLogger("durable_queue")
 

@@ -1,7 +1,5 @@
 """The future that `BlockingQueue.begin` returns."""
 
-from __future__ import annotations
-
 import logging
 from concurrent.futures import CancelledError, Future
 from typing import Any

@@ -5,8 +5,6 @@ loop has nothing else to do. But any disk can stall, and then the loop's timers 
 watches its own deadline.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The event loop of a `BlockingQueue`, in a thread of its own, and calls into it from other threads."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

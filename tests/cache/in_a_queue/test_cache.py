@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import RateLimit, StorageError, TaskCompleted, TaskStatus, task
-from durable_queue._cache import cache, folders, states
+from durable_queue._cache import folders, ready_hits, states
 from durable_queue.capabilities import SaveEntry
 from durable_queue.testing import FlakyStorage, advance, collect_events
 from tests.cache.in_a_queue.cached import (
@@ -628,7 +628,7 @@ async def test_a_slow_disk_holds_up_no_write_for_long(program, monkeypatch):
     """S29.1: the task is still a hit once its file has answered."""
     await program.run(read.bind(put("a", "text")))
     is_asked, may_answer = threading.Event(), threading.Event()
-    monkeypatch.setattr(cache, "SLOW_DISK", 0.01)
+    monkeypatch.setattr(ready_hits, "SLOW_DISK", 0.01)
     monkeypatch.setattr(states, "are_unchanged", lambda _: is_asked.set() or may_answer.wait())
     [task_id] = await program.enqueue(read.bind(Path("a")))
     await program.queue.resume()

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from tests.command.jobs.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
+from tests.helpers.earlier_releases import packages_of
 from tests.sqlite.support import needs_fork
-from tests.sqlite.test_sqlite_earlier_release import release as release
 
 pytestmark = pytest.mark.slow
 
@@ -225,11 +225,11 @@ def test_a_kill_at_any_write_of_a_changed_file(bench, first, option, put_back, e
     [(KILLED, (0, "b c"), "b c d"), (FAILING, (1, ""), "b c d"), (CHAIN, (0, ""), "d")],
     ids=["unfinished", "failed", "completed"],
 )
-def test_a_run_of_the_earlier_release(bench, release, text, expected, retried):
+def test_a_run_of_the_earlier_release(bench, text, expected, retried):
     """It is recognised, also in another folder. If the file was edited first, the user has to choose."""
     (bench.folder / "old").mkdir()
     bench.write(text, name="old/jobs.toml")
-    bench.environment["PYTHONPATH"] = str(release)
+    bench.environment["PYTHONPATH"] = str(packages_of("d8ad652"))
     # That release calls what Python 3.14 deprecates.
     bench.start(file="old/jobs.toml", warnings="ignore").end()
     assert not (bench.folder / "old/jobs.queue.db-runs").exists()

@@ -9,7 +9,6 @@ import pytest
 
 from durable_queue import PayloadError
 from durable_queue._core.util import json_text
-from durable_queue.serialization import JsonText, PayloadCodec
 from tests.helpers.payload_samples import NAIVE, RING, SECRET, Level, Name, Text, refusal
 
 
@@ -164,11 +163,6 @@ def test_the_text_is_the_same_without_the_c_encoder(monkeypatch):
     monkeypatch.setattr("json.encoder.c_make_encoder", None)
     monkeypatch.setattr(json_text, "_chunks", json_text._make_encoder(sort_keys=False))
     assert json_text.encode(value) == text
-
-
-def test_public_classes_name_the_public_module():
-    """Pickles of records refer to `JsonText` by its module, so that must be one that does not move."""
-    assert {JsonText.__module__, PayloadCodec.__module__} == {"durable_queue.serialization"}
 
 
 @pytest.mark.parametrize("end", ["", "é😀", '\\n\\\\"'])

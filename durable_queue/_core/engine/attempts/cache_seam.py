@@ -1,7 +1,5 @@
 """What the engine asks of the cache of results. `durable_queue._cache` implements it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 

@@ -1,7 +1,5 @@
 """How an attempt calls its handler: through a runner, in a thread or as a coroutine, and inside the middleware."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import inspect

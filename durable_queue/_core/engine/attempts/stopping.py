@@ -22,8 +22,6 @@ Of several reasons the first one decides, except that GRACE overrides the others
 never retried or requeued, whichever reason decides.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from datetime import timedelta

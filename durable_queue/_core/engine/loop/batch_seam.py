@@ -4,8 +4,6 @@ The tasks of a batched function keep their own records and attempts. They share 
 A *pool* collects the attempts for one call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Container, Sequence
 from typing import Protocol
 

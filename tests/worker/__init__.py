@@ -1,0 +1,1 @@
+"""The background worker, with real processes."""
