@@ -185,3 +185,30 @@ async def test_the_limit_of_a_lost_cluster_ends_with_its_runner(make, cluster, t
         queue.register(Job, meet, replace=True)
         ids = await queue.enqueue_all([Job("")] * everyone.parties)
         assert not any(task.last_failure for task in await queue.wait_all(ids, timeout=LONG))
+
+
+WITH_LATE_NAMES = """
+import sys
+from typing import TYPE_CHECKING
+from durable_queue import BlockingQueue, MemoryQueueStorage, task
+from durable_queue.dask import DaskRunner
+lazy import statistics
+lazy from math import floor
+
+if TYPE_CHECKING:
+    from logging import Logger
+
+def rounded(number: float, log: Logger | None = None) -> int:
+    return floor(number)
+
+@task(run_in=DaskRunner(sys.argv[1]))
+def middle(numbers: list[int], log: Logger | None = None) -> int:
+    return rounded(statistics.mean(numbers))
+
+with BlockingQueue(MemoryQueueStorage(), tasks=[middle]) as queue:
+    print(queue.result(queue.enqueue(middle.bind([1, 2, 5]))))
+"""
+
+
+def test_a_function_of_a_script_may_use_lazy_imports_and_types_for_checkers(cluster):
+    assert output_of(WITH_LATE_NAMES, cluster.address) == ["2"]
