@@ -85,22 +85,22 @@ def test_the_law_holds_in_a_pool():
 @pytest.mark.parametrize(
     ("name", "replacement", "seed", "kind"),
     [
-        ("_caching.states.are_unchanged", lambda _states: True, 13, "a result that is out of date is taken"),
-        ("_caching.entries.MOST_RESULTS", 2, 13, "a call is repeated although its result is kept"),
-        ("_caching.states._different", lambda now, _then: list(now)[1:], 13, "a line with a wrong reason"),
+        ("_cache.states.are_unchanged", lambda _states: True, 13, "a result that is out of date is taken"),
+        ("_cache.entries.MOST_RESULTS", 2, 13, "a call is repeated although its result is kept"),
+        ("_cache.states._different", lambda now, _then: list(now)[1:], 13, "a line with a wrong reason"),
         (
-            "_engine.caching.reports.Reports.missed",
+            "_cache.reports.Reports.missed",
             lambda *_: None,
             13,
             "no line says that a function runs again",
         ),
         (
-            "_engine.caching.reports.Reports.looked_up",
+            "_cache.reports.Reports.looked_up",
             lambda _reports, _call: None,
             7,
             "a warning is missing",
         ),
-        ("_engine.caching.equal_calls.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
+        ("_cache.equal_calls.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
         ("script._edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
         (
             "script._resuming.Resuming.harm",
@@ -164,12 +164,12 @@ class _Endless(deque):
 @pytest.mark.parametrize(
     ("name", "replacement", "seed", "kind"),
     [
-        ("_engine.caching.calls.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
-        ("_engine.caching.calls.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
+        ("_cache.calls.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
+        ("_cache.calls.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
         ("script._carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
         ("script._keys.deque", _Endless, 4, laws.SHARED_KEY),
         (
-            "_engine.handlers.context.effect_key",
+            "_core.engine.handlers.context.effect_key",
             lambda task: f"{task.sequence} {task.payload_text}",
             1,
             laws.OLD_KEY,
