@@ -701,7 +701,7 @@ class DurableQueue(QueueBase):
             TypeError: an option is unknown or has the wrong type.
             ValueError: an option has an impossible value.
             QueueClosedError: the queue is closed.
-            QueueStateError: the call comes from another event loop, or the consumer is too old for `replace`.
+            QueueStateError: the call comes from another event loop.
         """
         nodes = one_node(task, options, QueueEnqueueOptions)
         given = nodes[0].options
@@ -1444,7 +1444,6 @@ class DurableQueue(QueueBase):
             TypeError: neither a time nor a priority is given, or an argument has the wrong type.
             ValueError: an argument has an impossible value, or both `delay` and `run_at` are given.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
-            QueueStateError: the consumer is too old for this call.
             EncryptionError: an extra run would copy a run from before the encryption, and this queue has no key.
         """
         check_name(task_id, "task_id")

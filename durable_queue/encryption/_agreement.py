@@ -62,8 +62,8 @@ async def agree(cipher: Cipher, store: KeyStore, is_consumed: Callable[[], Await
             raise keys.refusal(cipher.key_ids)
         else:
             raise EncryptionError(
-                "the storage is not encrypted yet, and its consumer has no key or runs an earlier release, so nothing "
-                "was stored; restart that program with encryption= first"
+                "the storage is not encrypted yet, and its consumer has no key, so nothing was stored; "
+                "restart that program with encryption= first"
             )
 
 
