@@ -1,5 +1,5 @@
-"""`batched`: let one call of a function do the work of many tasks."""
+"""For integrations: whether a function is `batched`."""
 
-lazy from durable_queue._batches.decorator import batched, is_batched
+lazy from durable_queue._batches.decorator import is_batched
 
-__all__ = ["batched", "is_batched"]
+__all__ = ["is_batched"]

@@ -1,25 +1,5 @@
-"""What a storage may offer beyond its thirteen methods, and the values that it then exchanges with the queue."""
+"""For adapters: a request to the consumer, and how many new tasks a storage names in one announcement."""
 
-lazy from durable_queue._core.storage.capabilities import (
-    MAX_ARRIVALS,
-    Answer,
-    CacheEntry,
-    Capability,
-    ExternalChanges,
-    ForgetSteps,
-    Request,
-    SaveEntry,
-    StorageListener,
-)
+lazy from durable_queue._core.storage.capabilities import MAX_ARRIVALS, Request
 
-__all__ = [
-    "MAX_ARRIVALS",
-    "Answer",
-    "CacheEntry",
-    "Capability",
-    "ExternalChanges",
-    "ForgetSteps",
-    "Request",
-    "SaveEntry",
-    "StorageListener",
-]
+__all__ = ["MAX_ARRIVALS", "Request"]

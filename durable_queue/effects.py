@@ -1,8 +1,7 @@
-"""Markers for completed effects: the in-memory implementation, and the rules that it shares with the databases."""
+"""For adapters: the rules of the markers for completed effects."""
 
 lazy from durable_queue._core.values.codec import usual_converter
 lazy from durable_queue.transactional._markers import (
-    MemoryEffects,
     marker_result,
     note_marker,
     second_marker,
@@ -10,12 +9,4 @@ lazy from durable_queue.transactional._markers import (
     stored_step,
 )
 
-__all__ = [
-    "MemoryEffects",
-    "marker_result",
-    "note_marker",
-    "second_marker",
-    "step_of",
-    "stored_step",
-    "usual_converter",
-]
+__all__ = ["marker_result", "note_marker", "second_marker", "step_of", "stored_step", "usual_converter"]

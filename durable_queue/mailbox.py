@@ -2,7 +2,6 @@
 
 lazy from durable_queue._core.model.states import Consumer as Consumer
 lazy from durable_queue._core.model.states import Outage as Outage
-lazy from durable_queue._core.storage.capabilities import Request
 lazy from durable_queue._core.storage.mailbox import (
     ABANDONED_AFTER,
     QUERY_TIMEOUT,
@@ -12,12 +11,4 @@ lazy from durable_queue._core.storage.mailbox import (
     Stopwatch,
 )
 
-__all__ = [
-    "ABANDONED_AFTER",
-    "QUERY_TIMEOUT",
-    "REQUEST_TIMEOUT",
-    "SHORT_TIMEOUT",
-    "Mailbox",
-    "Request",
-    "Stopwatch",
-]
+__all__ = ["ABANDONED_AFTER", "QUERY_TIMEOUT", "REQUEST_TIMEOUT", "SHORT_TIMEOUT", "Mailbox", "Stopwatch"]

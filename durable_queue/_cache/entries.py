@@ -20,10 +20,7 @@ MOST_CHARACTERS = 16 * 2**20
 _encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _LISTS_OF_FILES = ("given_files", "returned_files", "global_files")
 _NOTES = "notes:{"
-"""Begins the last of the stored `changed_texts` if that is the JSON of the notes.
-
-Release 0.5.0 ignores a whole entry that has an unknown field. It only looks up names of files in this list.
-"""
+"""Begins the last of the stored `changed_texts` if that is the JSON of the notes."""
 
 
 def entry_name(*parts: object) -> str:

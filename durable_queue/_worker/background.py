@@ -2,7 +2,7 @@
 
 The worker is *outdated* once its files have changed. It looks at them after the reads of each claim, and before the
 write. So it sees every edit that was made before one of those tasks was stored. It then claims nothing more, and
-hands over as `_restart` describes.
+hands over as `restart` describes.
 
 If that restart fails, the worker goes on with the *older* tasks. Those are the tasks from before its last look that
 found no change. It looks once a second even without a claim, so that this time is recent. Older tasks that run in the

@@ -46,7 +46,7 @@ class WorkerCommand(NamedTuple):
             return None
         # A program that a task starts is no such worker.
         del os.environ[_LAUNCH]
-        # The launcher may be another release, with more or fewer fields.
+        # After an upgrade, the worker of the earlier release has started this one, with its own fields.
         return cls(**{name: fields[name] for name in cls._fields if name in fields})
 
     @property

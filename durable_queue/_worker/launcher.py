@@ -1,7 +1,7 @@
 """The caller's side of a background worker: `ensure_worker` starts one (S13.20), and `stop_worker` ends it (S13.22).
 
-`_worker_state` explains the turn, the reports and the stop requests, by which callers and workers agree.
-`_outdated_worker` has what a caller does first, if the files of the worker have changed.
+`state` explains the turn, the reports and the stop requests, by which callers and workers agree.
+`outdated` has what a caller does first, if the files of the worker have changed.
 """
 
 import logging

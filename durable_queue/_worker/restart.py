@@ -1,6 +1,6 @@
 """The hand-over of an outdated background worker to its successor (S13.21).
 
-1. The worker takes the turn of `_worker_state`, and keeps it to the end. No caller starts a second successor, and
+1. The worker takes the turn of `state`, and keeps it to the end. No caller starts a second successor, and
    `stop_worker` can see that a worker is there.
 2. It waits for its running tasks, and then until its files have rested. It keeps reporting, because it answers for
    the tasks that are added meanwhile.

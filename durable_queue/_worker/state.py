@@ -13,7 +13,7 @@ reads that number. If the number then grows, a worker will find those tasks.
 It also counts as a report, because the callers that are waiting came before the stop, and need no worker now.
 
 **The facts** of a worker are in its note in the consumer lock. Any other consumer has none.
-`_worker_record` has what a worker publishes about its files.
+`record` has what a worker publishes about its files.
 """
 
 import math

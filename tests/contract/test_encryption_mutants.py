@@ -7,7 +7,7 @@ import attrs
 import pytest
 
 from durable_queue import EncryptionError, Save, Update
-from durable_queue.mailbox import Request
+from durable_queue.capabilities import Request
 from durable_queue.storage import ForwardingStorage, KeysInUse, StoredMarker, StoredStep
 from tests.contract.test_capability_mutants import run
 

@@ -194,11 +194,12 @@ from durable_queue import BlockingQueue, MemoryQueueStorage, task
 from durable_queue.dask import DaskRunner
 lazy import statistics
 lazy from math import floor
+lazy from not_installed import Table
 
 if TYPE_CHECKING:
     from logging import Logger
 
-def rounded(number: float, log: Logger | None = None) -> int:
+def rounded(number: float, table: Table | None = None) -> int:
     return floor(number)
 
 @task(run_in=DaskRunner(sys.argv[1]))

@@ -1,12 +1,12 @@
 import pytest
 
+from tests.api.conftest import clock as clock
+from tests.api.conftest import file as file
+from tests.api.conftest import make_queue as make_queue
+from tests.api.conftest import queue as queue
+from tests.api.conftest import storage as storage
 from tests.docs.quiet import python_path
 from tests.helpers.waiting import DEADLINE
-from tests.queue.conftest import clock as clock
-from tests.queue.conftest import file as file
-from tests.queue.conftest import make_queue as make_queue
-from tests.queue.conftest import queue as queue
-from tests.queue.conftest import storage as storage
 from tests.worker.tools import Rig
 
 

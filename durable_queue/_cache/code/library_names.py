@@ -1,7 +1,9 @@
 """How a digest names a class or a function of this library: by its own name, and not by the file that has it.
 
-Up to 0.9.0, a digest held the defining module. The names that existed then keep that text for good, so that their
-entries stay hits. The table is a stored format: its modules need not exist, and no new name belongs in it.
+A digest leaves out the private part of a module, so a new name counts as one of `durable_queue` wherever it is defined.
+
+Up to 0.9.0, most names were defined in public modules. They keep those modules in digests, so that their entries stay
+hits. The table is a stored format: its modules need not exist, and no new name belongs in it.
 """
 
 OUR_PACKAGES = ("durable_queue", "durable_queue_sqlite")

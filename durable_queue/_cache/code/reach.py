@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from durable_queue._cache.code.instructions import joined_names_of, words_of
 from durable_queue._cache.code.scope import Scope
 from durable_queue._cache.code.variables import variables_of
+from durable_queue._core.engine.graph import TaskGraph
 from durable_queue._core.functions.methods import BoundTaskMethod, TaskMethod
 from durable_queue._core.util.json_text import SCALARS
 from durable_queue._core.util.objects import (
@@ -28,6 +29,7 @@ from durable_queue._core.util.objects import (
     module_of_function,
 )
 
+_OF_A_QUEUE = ("durable_queue._core.engine.", "durable_queue_sqlite.")
 _WRAPPERS = (
     *(MethodType, staticmethod, classmethod, property, cached_property, partial, partialmethod),
     *(singledispatchmethod, TaskMethod, BoundTaskMethod, UserDict, UserList, ChainMap),
@@ -141,7 +143,7 @@ class _Search:
                 self.add(
                     attributes_of(one).get(name) for one in fields for name in ("default", "default_factory")
                 )
-        elif module_of(type(value)).startswith(("durable_queue._core.engine.", "durable_queue_sqlite.")):
+        elif type(value) is not TaskGraph and module_of(type(value)).startswith(_OF_A_QUEUE):
             # A queue or a gate leads to the queue's database. That changes all the time, and is no input of a call.
             return
         elif not is_a(value, (Path, ModuleType)):

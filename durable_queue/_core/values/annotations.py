@@ -9,7 +9,7 @@ from contextlib import suppress
 from datetime import date, datetime
 from functools import lru_cache
 from operator import is_
-from types import NoneType, UnionType
+from types import NoneType
 from typing import (
     Annotated,
     Any,
@@ -73,7 +73,7 @@ def is_literal(kind: Any) -> bool:
 
 
 def is_union(kind: Any) -> bool:
-    return get_origin(kind) in (Union, UnionType)
+    return get_origin(kind) is Union
 
 
 def has_fields(kind: Any) -> bool:

@@ -1,4 +1,4 @@
-"""What a queue has given to the application beyond its annotations; `_passing_on` says why that is kept."""
+"""What a queue has given to the application beyond its annotations; `passing_on` says why that is kept."""
 
 
 class Delivered:

@@ -4,7 +4,7 @@ Such an instance is normally refused, because a storage may drop the fact that n
 delivered a subclass, the application cannot avoid having it, and the storage has shown that it keeps facts.
 
 A value that has arrived can always be passed on. So where the subclass cannot be stored, the hooks
-here write the base class and do not refuse the value. `_losses` then warns.
+here write the base class and do not refuse the value. `losses` then warns.
 """
 
 import json

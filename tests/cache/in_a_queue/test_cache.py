@@ -14,7 +14,7 @@ import pytest
 
 from durable_queue import RateLimit, StorageError, TaskCompleted, TaskStatus, task
 from durable_queue._cache import folders, ready_hits, states
-from durable_queue.capabilities import SaveEntry
+from durable_queue.storage import SaveEntry
 from durable_queue.testing import FlakyStorage, advance, collect_events
 from tests.cache.in_a_queue.cached import (
     ALL,

@@ -11,7 +11,7 @@ import pytest
 
 from durable_queue import RateLimit, TaskContext, TaskStatus, task
 from durable_queue._cache.entries import results_in
-from durable_queue.capabilities import CacheEntry, SaveEntry
+from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue.testing import run_until_idle
 from tests.core.engine.common import HOUR, assert_task, atomic_only, leave_running, tries
 from tests.core.engine.effects import effects_of

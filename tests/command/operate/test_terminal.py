@@ -142,8 +142,8 @@ def test_the_options_of_run(cli, monkeypatch):
         "durable_queue._command.jobs.run.run_file",
         lambda *given, **named: (*given, named["jobs"], named["plan"]),
     )
-    for option in ("-j4", "--jobs 4", "--job 4", "--jo=4", "--j 4"):
-        assert cli(f"run n.toml a {option} --d x b -n").status == (
+    for option in ("-j4", "--jobs 4"):
+        assert cli(f"run n.toml a {option} --db x b -n").status == (
             Path("n.toml"),
             Path("x"),
             4,

@@ -9,7 +9,7 @@ from durable_queue import ExplanationReason, MemoryQueueStorage, ReasonKind, Sav
 from durable_queue._core.rules.explaining import explain
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.storage.boundary import StorageBoundary
-from durable_queue.tasks import Children
+from durable_queue.storage import Children
 from tests.core.rules.test_explaining import CLEAR, failure, sentence_of
 from tests.core.rules.world import World, record
 

@@ -4,5 +4,5 @@ The engine reports what has happened. The modules here decide whether that deser
 error or an explanation. So a reader who follows a task can skip them.
 
 Most texts are in `notices.py`.
-The warnings about the cache are in `caching/reports.py`, because they need all that the cache knows of a call.
+The warnings about the cache are in `_cache/reports.py`, because they need all that the cache knows of a call.
 """

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, QueueClosedError
+from durable_queue._api.durable import _WRITING_METHODS
 from durable_queue._core.engine.queue_base import engine_of
-from durable_queue._queue.durable import _WRITING_METHODS
 from durable_queue.testing import WRITES
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.core.engine.common import HOUR, memory_only, settle

@@ -17,7 +17,8 @@ from durable_queue import (
     TaskNotFoundError,
     TaskStarted,
 )
-from durable_queue.mailbox import Request, Stopwatch
+from durable_queue.capabilities import Request
+from durable_queue.mailbox import Stopwatch
 from tests.core.engine.common import (
     HOUR,
     SECOND,

@@ -8,7 +8,7 @@ from contextlib import closing
 import pytest
 
 from durable_queue import QueueInUseError, StorageError, TaskStateError, task
-from durable_queue.mailbox import Request
+from durable_queue.capabilities import Request
 from durable_queue_sqlite import SqliteEnqueuer
 from tests.core.engine.common import HOUR, SECOND, assert_task, memory_only, with_mailbox
 from tests.core.engine.handlers import succeed

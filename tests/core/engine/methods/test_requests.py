@@ -18,7 +18,7 @@ from durable_queue import (
     StorageError,
     TaskStatus,
 )
-from durable_queue.mailbox import Request
+from durable_queue.capabilities import Request
 from durable_queue.testing import crash
 from tests.core.engine.common import (
     HOUR,

@@ -6,9 +6,9 @@ from datetime import timedelta
 from functools import partial
 from typing import Protocol
 
+from durable_queue._api.threads.loop_thread import LoopThread
 from durable_queue._core.clock import SystemQueueClock
 from durable_queue._core.model.states import RunState
-from durable_queue._queue.threads.loop_thread import LoopThread
 lazy from durable_queue._core.engine.loop.slots import Slots
 
 logger = logging.getLogger("durable_queue")

@@ -160,7 +160,7 @@ def test_the_rest_has_all_that_the_queue_imports_late():
     """S13.26: the others belong to features that load them when a program begins to use the feature."""
     features = ("_processes", "_worker", "encryption", "postgres")
     of_the_queue = (
-        "durable_queue._queue.durable",
+        "durable_queue._api.durable",
         "durable_queue._core",
         "durable_queue._cache",
         "durable_queue._batches",
@@ -216,3 +216,26 @@ with queue:
     print(queue.get_task(queue.enqueue(double.bind(3))).status.value)
 """
     assert printed_by(program) == ["pending"]
+
+
+def test_a_mock_is_not_kept_if_the_library_was_imported_before_unittest():
+    """S13.26."""
+    program = """
+import hashlib
+from unittest import mock
+queue = BlockingQueue("tasks.db")
+with mock.patch("hashlib.blake2b"), queue:
+    pass
+print(sys.modules["durable_queue._cache.entries"].blake2b is hashlib.blake2b)
+"""
+    assert printed_by(program) == ["True"]
+
+
+def test_a_start_resolves_a_module_that_was_half_imported_at_an_earlier_loading():
+    """S13.26: under unittest, `blocking` imports the module that loads the rest."""
+    program = """
+from types import LazyImportType
+with BlockingQueue(MemoryQueueStorage()):
+    print(sum(type(value) is LazyImportType for value in vars(sys.modules[BlockingQueue.__module__]).values()))
+"""
+    assert printed_by(program, first="import unittest; from durable_queue import BlockingQueue") == ["0"]

@@ -7,13 +7,13 @@ from datetime import timedelta
 from functools import partial
 from typing import Self
 
+from durable_queue._api.threads.inline import Deadline, Fallback
+from durable_queue._api.threads.loop_thread import LoopThread
 from durable_queue._core.clock import QueueClock, within
 from durable_queue._core.engine.events.subscriptions import Subscription
 from durable_queue._core.errors import QueueClosedError
 from durable_queue._core.util.checks import check_optional_delay
 from durable_queue._core.util.times import Duration
-from durable_queue._queue.threads.inline import Deadline, Fallback
-from durable_queue._queue.threads.loop_thread import LoopThread
 lazy from durable_queue._core.model.events import EventsMissed, QueueEvent
 
 

@@ -25,6 +25,9 @@ from typing import TYPE_CHECKING, Any, Literal, Self, Unpack, cast, overload
 
 import cattrs
 
+from durable_queue._api import additions as _additions
+from durable_queue._api.loading import load_rest, load_rest_before_patches
+from durable_queue._api.own_storage import OwnStorage
 from durable_queue._core.clock import QueueClock, TimerHandle
 from durable_queue._core.engine.client.open_writes import OpenWrite
 from durable_queue._core.engine.client.parts import Options
@@ -101,9 +104,7 @@ from durable_queue._core.util.frames import strip_our_frames, without_our_frames
 from durable_queue._core.util.times import Duration
 from durable_queue._core.values.codec import Task, write_result
 from durable_queue._core.values.untyped import annotation_for
-from durable_queue._queue import additions as _additions
-from durable_queue._queue.loading import load_rest, load_rest_before_patches
-from durable_queue._queue.own_storage import OwnStorage
+lazy from durable_queue._api.preview import Preview
 lazy from durable_queue._cache.forgetting import calls_among, names_for
 lazy from durable_queue._core.engine.methods import replacing
 lazy from durable_queue._core.engine.methods.dead_letters import dead_letters
@@ -138,7 +139,6 @@ lazy from durable_queue._core.model.limits import RateLimit
 lazy from durable_queue._core.rules import scheduling
 lazy from durable_queue._core.rules.deleting import purgeable
 lazy from durable_queue._core.rules.explaining import explain, explain_group
-lazy from durable_queue._queue.preview import Preview
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
@@ -379,6 +379,7 @@ class DurableQueue(QueueBase):
             may_live_on=self._may_live_on,
             log_tracebacks=log_tracebacks,
         )
+        load_rest_before_patches()
         self._engine = Engine(storage, options, owner=self, register=self.register, additions=_additions)
         if pacer is not None:
             pacer.attach(self)
@@ -1960,4 +1961,5 @@ def _statuses(status: TaskStatus | str | Collection[TaskStatus | str] | None) ->
     return frozenset(one for one in TaskStatus if one in several)
 
 
+# A test may make its first queue inside a patch.
 load_rest_before_patches()

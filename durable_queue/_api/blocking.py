@@ -1,7 +1,7 @@
 """`BlockingQueue`: the methods of `DurableQueue` for programs without an event loop.
 
-`_loop_thread` runs the queue's event loop in a thread, and passes the calls to that loop. `_launcher` starts and
-stops a background worker, and `_background` is that worker's own part.
+`threads` runs the queue's event loop in a thread, and passes the calls to that loop. The background worker needs the
+SQLite adapter, so only its methods import `durable_queue._worker`.
 """
 
 # ruff: noqa: PLC0415 - only a program with a background worker loads the code for one
@@ -18,6 +18,14 @@ from functools import partial, wraps
 from threading import RLock
 from typing import TYPE_CHECKING, Any, Concatenate, Self, Unpack, cast, overload
 
+from durable_queue._api.durable import DurableQueue, completions_of
+from durable_queue._api.loading import load_rest
+from durable_queue._api.own_storage import storage_at
+from durable_queue._api.threads.completions import each_of
+from durable_queue._api.threads.events import BlockingSubscription
+from durable_queue._api.threads.exiting import close_unclosed, end_if_idle, unclosed, warn_if_wait_lasts
+from durable_queue._api.threads.inline import Deadline, Fallback, InlineCalls
+from durable_queue._api.threads.loop_thread import LoopThread
 from durable_queue._core.clock import QueueClock, SystemQueueClock
 from durable_queue._core.engine.handlers.context import TaskContext
 from durable_queue._core.engine.methods.register import handler_decorator
@@ -37,14 +45,6 @@ from durable_queue._core.util.fork import Process
 from durable_queue._core.util.frames import without_our_frames
 from durable_queue._core.util.times import Duration
 from durable_queue._core.values.codec import Task
-from durable_queue._queue.durable import DurableQueue, completions_of
-from durable_queue._queue.loading import load_rest
-from durable_queue._queue.own_storage import storage_at
-from durable_queue._queue.threads.completions import each_of
-from durable_queue._queue.threads.events import BlockingSubscription
-from durable_queue._queue.threads.exiting import close_unclosed, end_if_idle, unclosed, warn_if_wait_lasts
-from durable_queue._queue.threads.inline import Deadline, Fallback, InlineCalls
-from durable_queue._queue.threads.loop_thread import LoopThread
 lazy from durable_queue._core.engine.lifecycle.until_done import UntilDone
 lazy from durable_queue._core.model.adaptive import ConcurrencyDecision
 lazy from durable_queue._core.model.events import QueueEvent

@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from durable_queue import FakeQueueClock, MemoryQueueStorage, RunState, StorageError
-from durable_queue._queue.threads.loop_thread import LoopThread
+from durable_queue._api.threads.loop_thread import LoopThread
 
 
 class Away(MemoryQueueStorage):

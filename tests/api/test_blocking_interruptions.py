@@ -13,10 +13,10 @@ import pytest
 
 from durable_queue import MemoryQueueStorage, QueueClosedError, QueueInUseError, RunState, TaskStatus
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.api.conftest import loops, running_loop
 from tests.helpers.platforms import signal_main_thread
 from tests.helpers.support import Work
 from tests.helpers.waiting import until
-from tests.queue.conftest import loops, running_loop
 
 pytestmark = pytest.mark.medium
 
@@ -56,7 +56,7 @@ def test_the_end_of_the_block_says_what_it_waits_for_after_ctrl_c(
     make_queue, monkeypatch, caplog, error, is_told
 ):
     """S13.4."""
-    monkeypatch.setattr("durable_queue._queue.threads.exiting.QUIET_SECONDS", 0)
+    monkeypatch.setattr("durable_queue._api.threads.exiting.QUIET_SECONDS", 0)
     began = threading.Event()
 
     def work(task, context):
@@ -74,7 +74,7 @@ def test_the_end_of_the_block_says_what_it_waits_for_after_ctrl_c(
 
 def test_ctrl_c_in_an_idle_block_gets_no_word(make_queue, monkeypatch, caplog):
     """S13.4."""
-    monkeypatch.setattr("durable_queue._queue.threads.exiting.QUIET_SECONDS", 0)
+    monkeypatch.setattr("durable_queue._api.threads.exiting.QUIET_SECONDS", 0)
 
     with suppress(KeyboardInterrupt), make_queue():
         raise KeyboardInterrupt

@@ -84,7 +84,7 @@ def test_a_program_that_forgets_many_queues(file):
     code = """
     import atexit
     from durable_queue import MemoryQueueStorage
-    from durable_queue._queue.threads import exiting
+    from durable_queue._api.threads import exiting
 
     async def block(task, context):
         begun.set()

@@ -12,6 +12,8 @@ from datetime import timedelta
 from types import FrameType
 from typing import Any, Self, overload
 
+from durable_queue._api.blocking import BlockingQueue
+from durable_queue._api.durable import DurableQueue
 from durable_queue._core.clock import QueueClock, SystemQueueClock, within
 from durable_queue._core.engine.queue_base import engine_of
 from durable_queue._core.errors import QueueClosedError, QueueStateError
@@ -19,8 +21,6 @@ from durable_queue._core.util.checks import check_optional_delay
 from durable_queue._core.util.fork import Process
 from durable_queue._core.util.loops import asyncio_runner_of
 from durable_queue._core.util.times import Duration
-from durable_queue._queue.blocking import BlockingQueue
-from durable_queue._queue.durable import DurableQueue
 
 _ALWAYS_HANDLED = (signal.SIGINT, signal.SIGTERM)
 _HANDLED_IF_FREE = tuple(getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name))

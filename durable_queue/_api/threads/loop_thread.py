@@ -13,13 +13,13 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from durable_queue._api.threads.future import WatchedFuture
+from durable_queue._api.threads.inline import STALL, Fallback, InlineCalls
 from durable_queue._core.clock import SystemQueueClock, within
 from durable_queue._core.errors import QueueClosedError, QueueStateError
 from durable_queue._core.storage.interface import QueueStorage
 from durable_queue._core.util.fork import Process
 from durable_queue._core.util.greenlets import separate_greenlets
-from durable_queue._queue.threads.future import WatchedFuture
-from durable_queue._queue.threads.inline import STALL, Fallback, InlineCalls
 
 logger = logging.getLogger("durable_queue")
 

@@ -25,8 +25,8 @@ from durable_queue import (
 )
 from durable_queue.testing import advance
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.api.conftest import loops, running_loop
 from tests.helpers.support import Anything, Other, Work
-from tests.queue.conftest import loops, running_loop
 
 NOT_FOR_APPLICATIONS = {"background_timers"}
 """Public for tools that move a clock, which know `DurableQueue` only."""

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Generator
 from typing import NoReturn
 
+from durable_queue._api.threads.inline import Fallback
+from durable_queue._api.threads.loop_thread import LoopThread
 from durable_queue._core.engine.methods.completions import Completions
 from durable_queue._core.engine.methods.waits import MIN_READ_SECONDS
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.util.frames import without_our_frames
-from durable_queue._queue.threads.inline import Fallback
-from durable_queue._queue.threads.loop_thread import LoopThread
 
 
 def each_of(

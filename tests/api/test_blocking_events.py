@@ -17,11 +17,11 @@ from durable_queue import (
     TaskEnqueued,
     TaskStarted,
 )
-from durable_queue._queue.threads.exiting import close_unclosed
+from durable_queue._api.threads.exiting import close_unclosed
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.api.conftest import loops
 from tests.helpers.support import Work
 from tests.helpers.threads import new_threads
-from tests.queue.conftest import loops
 
 
 def test_events_are_iterated(make_queue, storage):
@@ -82,7 +82,7 @@ def test_ctrl_c_loses_no_event(queue, monkeypatch):
         thread.call(function, **options)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("durable_queue._queue.blocking.LoopThread.call", call_and_interrupt)
+    monkeypatch.setattr("durable_queue._api.blocking.LoopThread.call", call_and_interrupt)
     with pytest.raises(KeyboardInterrupt):
         events.get()
 

@@ -277,7 +277,7 @@ def test_a_lock_is_waited_for_in_the_thread(queue, disk, file):
 @fast_disk
 def test_inline_calls_in_a_row_leave_the_loop_its_turns(queue, monkeypatch):
     """S13.13: otherwise a long purge would keep every other call out."""
-    monkeypatch.setattr("durable_queue._queue.threads.inline.TURN_EVERY", 0)
+    monkeypatch.setattr("durable_queue._api.threads.inline.TURN_EVERY", 0)
     turns = []
 
     async def run_until_a_turn():
@@ -360,7 +360,7 @@ def test_a_reader_that_has_timed_out_during_a_stall_can_read_again_at_once(queue
 @fast_disk
 def test_a_signal_handler_that_interrupts_a_fallback_can_use_the_queue(queue, disk, monkeypatch):
     """S13.13: the loop does not wait for it for ever."""
-    monkeypatch.setattr("durable_queue._queue.threads.inline.FALLBACK_SECONDS", 0.01)
+    monkeypatch.setattr("durable_queue._api.threads.inline.FALLBACK_SECONDS", 0.01)
     with disk.stalled(lambda: queue.enqueue(Work())):
 
         def interrupted():

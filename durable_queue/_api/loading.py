@@ -7,29 +7,34 @@ its installation may be deleted, or it may have run out of descriptors.
 import os
 import sys
 import threading
-from types import LazyImportType
+from types import LazyImportType, ModuleType
 
 _OF_A_QUEUE = (
     "durable_queue._batches.",
     "durable_queue._cache.",
     "durable_queue._core.",
-    "durable_queue._queue.",
+    "durable_queue._api.",
     "durable_queue_sqlite.",
 )
 
 _PATCHING = ("freezegun", "gevent.monkey", "pytest", "unittest")
 
-_resolved: set[str] = set()
+_resolved: dict[str, int] = {}
+"""By module, how many globals it had when it was resolved. One that was still being imported has more by now."""
+
 _lock = threading.RLock()
 
 
 def load_rest() -> None:
     """Carry out the lazy imports of the queue's loaded modules, and of the modules that these import."""
     with _lock:
-        while names := {name for name in sys.modules.copy() if name.startswith(_OF_A_QUEUE)} - _resolved:
-            for name in names:
-                _resolve_imports_of(sys.modules[name])
-                _resolved.add(name)
+        while modules := _unresolved():
+            for module in modules:
+                names = vars(module).copy()
+                for name, value in names.items():
+                    if type(value) is LazyImportType:
+                        getattr(module, name)
+                _resolved[module.__name__] = len(names)
 
 
 def load_rest_before_patches() -> None:
@@ -38,10 +43,9 @@ def load_rest_before_patches() -> None:
         load_rest()
 
 
-def _resolve_imports_of(module: object) -> None:
-    for name, value in vars(module).copy().items():
-        if type(value) is LazyImportType:
-            getattr(module, name)
+def _unresolved() -> list[ModuleType]:
+    ours = (module for name, module in sys.modules.copy().items() if name.startswith(_OF_A_QUEUE))
+    return [module for module in ours if module and _resolved.get(module.__name__) != len(vars(module))]
 
 
 if hasattr(os, "register_at_fork"):
