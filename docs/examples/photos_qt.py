@@ -31,7 +31,7 @@ def album(folder: Path) -> list[Path | None]:
     return [thumbnail.bind(photo).options(name=photo.name).output_or(None) for photo in photos]
 
 
-def read(queue: BlockingQueue, job: str) -> tuple[bool, str, int, list[str]]:
+def read(queue: "BlockingQueue", job: str) -> tuple[bool, str, int, list[str]]:
     counts = queue.counts(tree=job)  # includes the job itself
     done, total = counts["completed"] + counts["failed"], sum(counts.values())
     ended = done + counts["cancelled"] == total
@@ -66,7 +66,7 @@ class Window(QtWidgets.QWidget):
         self.timer = QtCore.QTimer(self, interval=500)
         self.timer.timeout.connect(self.refresh)
 
-    def use(self, queue: BlockingQueue, helper: ThreadPoolExecutor) -> None:
+    def use(self, queue: "BlockingQueue", helper: ThreadPoolExecutor) -> None:
         self.queue, self.helper = queue, helper
         self.start_button.setEnabled(True)
         if jobs := queue.get_tasks(type=album, group=str(self.folder), newest_first=True, limit=1):

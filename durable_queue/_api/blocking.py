@@ -40,7 +40,6 @@ from durable_queue._core.model.states import RunState
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.storage.interface import QueueStorage
 from durable_queue._core.util.checks import check_name, check_optional_delay
-from durable_queue._core.util.exports import set_module
 from durable_queue._core.util.fork import Process
 from durable_queue._core.util.frames import without_our_frames
 from durable_queue._core.util.times import Duration
@@ -676,6 +675,3 @@ class BlockingQueue:
 
 # After all imports, so that it runs before the exit handlers of the modules that a closing queue needs.
 atexit.register(close_unclosed)
-
-
-set_module("durable_queue", BlockingSubscription)

@@ -1,6 +1,6 @@
 """Batched functions as the engine sees them; see `batch_seam` there."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 
 from durable_queue._batches.attempt import BatchedAttempt
 from durable_queue._batches.keys import CallKey
@@ -19,11 +19,6 @@ class EngineMerging(Merging):
     def __init__(self, services: Services, wake: Callable[[], None]) -> None:
         super().__init__(services, wake)
         self._services = services
-
-    @property
-    def open_pools(self) -> Collection[Pool]:
-        """All pools."""
-        return self.pools.values()
 
     def key_of(self, task: StoredTask, task_type: TaskType) -> CallKey:
         """Return the key of the call that a ready task would join."""

@@ -424,7 +424,11 @@ class SchemaTooNewError(StorageError):
         self.supported = supported
 
 
-# A stored failure has the module of its error's class, so that has to be the public one.
-for _value in list(globals().values()):
-    if isinstance(_value, type) and _value.__module__ == __name__:
-        _value.__module__ = "durable_queue.errors"
+def _set_public_module() -> None:
+    """Name the documented module in each class. A stored failure has the module of its error's class."""
+    for value in globals().values():
+        if isinstance(value, type) and value.__module__ == __name__:
+            value.__module__ = "durable_queue.errors"
+
+
+_set_public_module()

@@ -27,8 +27,8 @@ from durable_queue._worker.log import NO_TASK, WorkerLog
 from durable_queue._worker.outdated import LONG_TASK_SECONDS, SHORT_TASK_SECONDS, Found, OutdatedWorker
 from durable_queue._worker.record import RecordFile, WorkerRecord
 from durable_queue._worker.state import WorkerFacts, WorkerState
-from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._file.consumer_lock import FileConsumerLock
+from durable_queue_sqlite._storage import SqliteQueueStorage
 
 logger = logging.getLogger("durable_queue")
 

@@ -158,7 +158,7 @@ with freeze_time("2030-01-01", real_asyncio=True):
 
 def test_the_rest_has_all_that_the_queue_imports_late():
     """S13.26: the others belong to features that load them when a program begins to use the feature."""
-    features = ("_processes", "_worker", "encryption", "postgres")
+    features = ("_processes", "_worker", "encryption", "postgres", "_core.util.job_object")
     of_the_queue = (
         "durable_queue._api.durable",
         "durable_queue._core",

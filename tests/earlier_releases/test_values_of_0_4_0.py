@@ -42,12 +42,13 @@ for kind, values in kinds.VALUES.items():
 def test_the_stored_form_of_a_value_is_that_of_0_4_0():
     """S2.2: that includes the texts and dicts which look like the stored form of NaN."""
 
-    def stored_by(library):
+    def stored_by(library, program):
         environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(library), str(ROOT)])}
-        command = [sys.executable, "-BPc", PROGRAM]
+        command = [sys.executable, "-BPc", program]
         return set(subprocess.check_output(command, env=environment, text=True).splitlines())
 
-    earlier, today = stored_by(packages_of("2c04459")), stored_by(THIS_RELEASE)
+    earlier = stored_by(packages_of("2c04459"), PROGRAM.replace("_core.values.", "serialization._"))
+    today = stored_by(THIS_RELEASE, PROGRAM)
 
     assert earlier - today == set()
     assert len(today) > len(earlier) > 500

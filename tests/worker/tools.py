@@ -16,11 +16,14 @@ SOURCE = """
 import os, subprocess, sys, time
 from pathlib import Path
 from durable_queue import BlockingQueue, task
-from durable_queue._worker import background as _background
+try:
+    from durable_queue._worker import background as _background, restart as _restart
+except ImportError:  # an earlier release
+    from durable_queue.blocking import _background
+    _restart = sys.modules.get("durable_queue.blocking._restart", _background)
 
 HERE = Path(__file__).parent
 VERSION, OPTIONS, TASKS = {version}, {{}}, []
-_restart = sys.modules.get("durable_queue._worker.restart", _background)  # 0.8.0 has only one module
 _restart.REST_SECONDS = 0.05
 
 @task(type="job")

@@ -13,6 +13,7 @@ from durable_queue._core.clock import QueueClock, within
 from durable_queue._core.engine.events.subscriptions import Subscription
 from durable_queue._core.errors import QueueClosedError
 from durable_queue._core.util.checks import check_optional_delay
+from durable_queue._core.util.exports import set_module
 from durable_queue._core.util.times import Duration
 lazy from durable_queue._core.model.events import EventsMissed, QueueEvent
 
@@ -113,3 +114,6 @@ class BlockingSubscription[Event: QueueEvent = QueueEvent]:
             ) from None
         self._taken.append(event)
         self._collect()
+
+
+set_module("durable_queue", BlockingSubscription)

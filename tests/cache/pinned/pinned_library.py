@@ -7,8 +7,7 @@ from pathlib import Path
 
 import durable_queue as dq
 import durable_queue_sqlite
-from durable_queue import testing
-from durable_queue._core import storage
+from durable_queue import storage, testing
 from durable_queue.encryption import Keys
 
 PINNED = Path(__file__).with_name("library.json")

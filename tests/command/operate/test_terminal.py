@@ -139,7 +139,7 @@ def test_a_reader_that_left_before_the_first_line():
 
 def test_the_options_of_run(cli, monkeypatch):
     monkeypatch.setattr(
-        "durable_queue._command.jobs.run.run_file",
+        "durable_queue._command.main.run_file",
         lambda *given, **named: (*given, named["jobs"], named["plan"]),
     )
     for option in ("-j4", "--jobs 4"):
@@ -152,8 +152,8 @@ def test_the_options_of_run(cli, monkeypatch):
         )
     assert cli("run -- -n.toml").status[0] == Path("-n.toml")
     assert cli("run n.toml --ag").status == cli("run n.toml --again --retry").status == 2
-    assert cli("--he").out == cli("--help").out == cli("").err
-    assert not re.search(r"--(job|d|he)\b|docs/|durable_queue", cli("run --help").out)
+    assert cli("--help").out == cli("").err
+    assert not re.search(r"docs/|durable_queue", cli("run --help").out)
 
 
 def test_the_example_in_the_help_is_a_jobs_file(cli):

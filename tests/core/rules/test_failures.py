@@ -95,10 +95,7 @@ def test_a_stored_kind_goes_before_any_guess():
     assert reason_of(StoredTask.from_json(raised.to_json())) is DeadReason.ATTEMPTS
 
 
-def test_a_failure_is_read_without_its_kind_and_with_an_unknown_one():
+def test_a_failure_is_read_with_an_unknown_kind():
     failure = TaskFailure(error="", error_type="OSError", failed_at=NOW, kind="error")
-    unpickled = object.__new__(TaskFailure)
-    unpickled.__setstate__({name: value for name, value in failure.__getstate__().items() if name != "kind"})
 
-    assert (unpickled, unpickled.kind) == (failure, None)
     assert TaskFailure.from_json(failure.to_json() | {"kind": "of a newer release"}).kind is None

@@ -4,8 +4,8 @@ The tasks of a batched function keep their own records and attempts. They share 
 A *pool* collects the attempts for one call.
 """
 
-from collections.abc import Callable, Collection, Container, Sequence
-from typing import Protocol
+from collections.abc import Callable, Collection, Container, Mapping, Sequence
+from typing import Any, Protocol
 
 from durable_queue._core.engine.attempts.attempt import Attempt, Owner
 from durable_queue._core.engine.registry.task_type import TaskType
@@ -71,8 +71,8 @@ class Merging[P: Pool](Protocol):
         """The attempts that share a slot, until their outcomes are stored."""
 
     @property
-    def open_pools(self) -> Collection[P]:
-        """All pools."""
+    def pools(self) -> Mapping[Any, P]:
+        """The pools by their keys."""
 
     @property
     def asking(self) -> Collection[P]:
