@@ -71,7 +71,7 @@ def test_a_dotenv_file_is_not_expanded(monkeypatch):
     """S27.1."""
     monkeypatch.setenv("OTHER", OTHER)
 
-    with pytest.raises(ValueError, match="key 1 is not 44 characters"):
+    with pytest.raises(ValueError, match="is not expanded"):
         Keys(["DURABLE_QUEUE_KEY=${OTHER}"])
 
 
@@ -95,6 +95,10 @@ def test_only_a_dotenv_file_needs_its_library(monkeypatch):
         ([NEW, OLD[3:]], ValueError, "key 2 is not 44 characters"),
         (["", OLD], ValueError, "key 1 is empty"),
         ([f"A=1\n\nDURABLE_QUEUE_KEY={OLD},$horse"], ValueError, "key 2 is not 44 characters"),
+        *(
+            ([line.format(OLD)], ValueError, "has no valid line DURABLE_QUEUE_KEY=")
+            for line in ("DURABLE_QUEUE_KEYS={}", "DURABLE_QUEUE_KEY: {}", 'DURABLE_QUEUE_KEY="{}', "DEBUG=1")
+        ),
         ([f"# keys\nhorse={OLD}"], ValueError, r"\(line 2\); .* a .env file that sets DURABLE_QUEUE_KEY"),
         ([f"DURABLE_QUEUE_KEY={OLD}\nDURABLE_QUEUE_KEY={NEW}"], ValueError, "set DURABLE_QUEUE_KEY once"),
         ([f"DURABLE_QUEUE_KEY={NEW},\n{OLD}, # May"], ValueError, "set DURABLE_QUEUE_KEY once"),
