@@ -3,14 +3,10 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, TypeVar
 
 from durable_queue import DurableQueue, QueueStorage, task
 from durable_queue.storage import ForwardingStorage
 from durable_queue_sqlite import SqliteQueueStorage
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class CountingStorage(ForwardingStorage):
@@ -20,7 +16,7 @@ class CountingStorage(ForwardingStorage):
         super().__init__(inner)
         self.calls: Counter[str] = Counter()
 
-    async def forward(
+    async def forward[**P, T](
         self, name: str, method: Callable[P, Awaitable[T]], /, *args: P.args, **options: P.kwargs
     ) -> T:
         """Count one call, and pass it on."""

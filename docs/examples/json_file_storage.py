@@ -1,8 +1,6 @@
 """A storage adapter that keeps all tasks in one JSON file, in three stages."""
 # ruff: noqa: D102 - what each method must do is written at QueueStorage
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -15,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import BinaryIO, Self, TypeVar
+from typing import BinaryIO, Self
 
 from durable_queue import (
     QueueInUseError,
@@ -39,8 +37,6 @@ from durable_queue.storage import (
     fold_changes,
     fold_entries,
 )
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -99,16 +95,16 @@ class JsonFileStorage(QueueStorage):
     async def close(self) -> None:
         await self._in_thread(lambda: None)  # a write whose caller was cancelled may still be under way
 
-    async def _in_thread(self, function: Callable[[], T]) -> T:
+    async def _in_thread[T](self, function: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, function)
 
     async def _read(self) -> Contents:
         return self._contents
 
-    async def _write(self, change: Callable[[Contents], T]) -> T:
+    async def _write[T](self, change: Callable[[Contents], T]) -> T:
         return await self._in_thread(lambda: self._commit(change))
 
-    def _commit(self, change: Callable[[Contents], T]) -> T:
+    def _commit[T](self, change: Callable[[Contents], T]) -> T:
         contents = self._contents.copy()
         answer = change(contents)
         data = contents.encode()
@@ -264,7 +260,7 @@ class SharedJsonFileStorage(AtomicJsonFileStorage):
 
         return await self._in_thread(read)
 
-    def _commit(self, change: Callable[[Contents], T]) -> T:
+    def _commit[T](self, change: Callable[[Contents], T]) -> T:
         with self._lock_file():
             self._catch_up()
             return super()._commit(change)

@@ -4,8 +4,6 @@ A job can be killed at any moment and started again. So each of them writes unde
 when it is whole: what exists is complete, and doing it twice does no harm.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import tarfile
