@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cached_property, lru_cache
 from types import SimpleNamespace
-from typing import Any, get_type_hints
+from typing import Any, get_origin, get_type_hints
 
 from durable_queue._core.errors import PayloadError
 from durable_queue._core.model.facts import MAKERS, Facts, facts_at, has_fact, put_facts
@@ -28,6 +28,10 @@ from durable_queue._core.values.field_order import takes_dict
 from durable_queue._core.values.untyped import annotation_for
 from durable_queue._core.values.values import ReturnsOf, ValueCodecs, codec_of
 from durable_queue._core.values.zones import OnLostZone
+
+_IS_NO_TYPE = (
+    "that is no type. Annotations are read late, so rename any variable or method that reuses its name"
+)
 
 
 class FunctionCodec:
@@ -80,7 +84,9 @@ class FunctionCodec:
             if advice := array_advice(error):
                 # The causes would fill the screen with the frames of cattrs.
                 raise TypeError(f"{part} of {_name_of(function)} cannot be stored: {advice}") from None
-            raise TypeError(f"{part} of {_name_of(function)}: {error}; {annotation_advice(error)}") from error
+            is_type = isinstance(hint, type) or get_origin(hint) or type(hint).__module__.startswith("typing")
+            advice = annotation_advice(error) if is_type else _IS_NO_TYPE
+            raise TypeError(f"{part} of {_name_of(function)}: {error}; {advice}") from error
         return hint
 
     def as_annotated(self, name: str, kind: Any) -> Any:

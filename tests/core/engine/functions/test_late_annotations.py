@@ -226,3 +226,15 @@ def test_a_signature_is_that_of_inspect_without_any_evaluation(index, follow_wra
     ours = parameters(read_signature)
     assert evaluated == []
     assert ours == parameters(inspect.signature)
+
+
+async def test_a_name_that_was_reused_after_the_definition_is_named_as_the_cause(queue):
+    day = int
+
+    @task
+    def report(when: day) -> None: ...
+
+    day = 3
+
+    with pytest.raises(TypeError, match="rename any variable or method that reuses its name"):
+        queue.register(report)
