@@ -44,6 +44,8 @@ def outcomes() -> Outcomes:
     """Run the contract on all mutants, once."""
     plugin = Outcomes()
     options = ["-q", "-p", "no:cacheprovider", "--no-header", "--tb=no"]
+    # The outer run has imported the plugins already.
+    options += ["-W", "ignore::pytest.PytestAssertRewriteWarning"]
     broken = [module.__file__ for module in (children, queries, read_ahead, writes)]
     pytest.main([*broken, *options], plugins=[plugin])
     return plugin

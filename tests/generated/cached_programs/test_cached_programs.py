@@ -101,14 +101,14 @@ def test_the_law_holds_in_a_pool():
             "a warning is missing",
         ),
         ("_cache.equal_calls.Turns.is_taken", lambda *_: False, 2, "equal calls have both run"),
-        ("script._edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
+        ("_script.edits.program.Program.differences", lambda *_: [], 42, "a change is not named"),
         (
-            "script._resuming.Resuming.harm",
+            "_script.resuming.Resuming.harm",
             lambda *_: None,
             3,
             "a completed uncached call is repeated",
         ),
-        ("script._dropped.lines_about", lambda *_: [], 45, "the dropped calls"),
+        ("_script.dropped.lines_about", lambda *_: [], 45, "the dropped calls"),
     ],
     ids=[
         "files",
@@ -166,8 +166,8 @@ class _Endless(deque):
     [
         ("_cache.calls.entry_name", lambda *_: os.urandom(16).hex(), 1, laws.REPEATED),
         ("_cache.calls.comparable_json", lambda *_: 0, 1, laws.NOT_SENT),
-        ("script._carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
-        ("script._keys.deque", _Endless, 4, laws.SHARED_KEY),
+        ("_script.carrying.keys_to_keep", lambda *_: {}, 5, laws.SECOND_KEY),
+        ("_script.keys.deque", _Endless, 4, laws.SHARED_KEY),
         (
             "_core.engine.handlers.context.effect_key",
             lambda task: f"{task.sequence} {task.payload_text}",
