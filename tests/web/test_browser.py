@@ -160,7 +160,7 @@ def test_a_line_break_in_an_error_is_not_shown_as_an_escape(browser, queue, moun
 
 def test_a_live_list_keeps_typed_text_and_the_focused_row(browser, queue, mount):
     first = queue.enqueue(Work(), name="first")
-    browser.get(f"{mount(queue, allow_changes=True).base}?status=pending")
+    browser.get(f"{mount(queue, allow_changes=True).base}tasks?status=pending")
     browser.click("[name=group]")
     browser.press("half a wo")
     browser.tab_to(".title")
@@ -283,7 +283,7 @@ def test_every_text_stays_text_and_fits_360_pixels(browser, mount):
             f"timeline?id={quote(join)}": ["h1", ".critical .small", "[href$='#fold']"],
             f"timeline?id={quote(later)}": ["title", "h1", ".timeline .title"],
             f"confirm?verb=retry&error={quote(text)}": [".callout"],
-            f"?name={quote(text)}": [".title", "#durations"],
+            f"tasks?name={quote(text)}": [".title", "#durations"],
         }.items():
             browser.get(base + page)
             for selector in selectors:

@@ -55,12 +55,15 @@ def test_filters_combine_and_a_page_outlasts_the_task_before_it(queue, mount):
     queue.drain()
     client = mount(queue)
 
-    assert client.get(type="other").names == ["upload"]
-    assert client.get(status="cancelled", type="work", group="shop", name=" ").names == ["notify", "publish"]
-    assert "Completed 13 Failed 1 Cancelled 2" in client.get(group="shop").text
-    assert "No task matches" in client.get(name="upload", group="many").text
-    assert client.get(name=ids[0]).headers["Location"] == f"./task?id={ids[0]}"
-    first = client.get(group="many")
+    assert client.get("tasks", type="other").names == ["upload"]
+    assert client.get("tasks", status="cancelled", type="work", group="shop", name=" ").names == [
+        "notify",
+        "publish",
+    ]
+    assert "Completed 13 Failed 1 Cancelled 2" in client.get("tasks", group="shop").text
+    assert "No task matches" in client.get("tasks", name="upload", group="many").text
+    assert client.get("tasks", name=ids[0]).headers["Location"] == f"./task?id={ids[0]}"
+    first = client.get("tasks", group="many")
     assert first.names == [f"n{number}" for number in range(51, 1, -1)]
     queue.delete(ids[2])
     assert client.get(*first.find('id="older"[^>]*href="([^"]*)')).names == ["n1", "n0"]
@@ -144,9 +147,9 @@ def test_what_cannot_be_done_is_explained(queue, mount, file):
         (client.get("tasks"), 200, "A record on this page cannot be read"),
         (client.get("task", id=task), 200, "is ready"),
         (client.get("task", id=damaged), 503, "attempts"),
-        (client.get(status="done"), 400, "status must be one of pending, "),
-        (client.get(group="a\0"), 400, "group must not contain a NUL"),
-        (client.get(after="2026-01-01,1,x"), 400, "after is not a place"),
+        (client.get("tasks", status="done"), 400, "status must be one of pending, "),
+        (client.get("tasks", group="a\0"), 400, "group must not contain a NUL"),
+        (client.get("tasks", after="2026-01-01,1,x"), 400, "after is not a place"),
         (client.get(done="hold", count="many"), 400, "count must be a number"),
         (client.get("task"), 400, "id must not be blank"),
         (client.get("task", id="gone"), 404, "No task has the id gone"),
@@ -171,9 +174,9 @@ def test_wrong_arguments_are_named(queue):
 def test_a_task_is_found_by_the_short_id_that_the_list_shows(queue, mount):
     task = queue.enqueue(Work())
     client = mount(queue)
-    assert client.get(name=task[-8:]).headers["Location"] == f"./task?id={task}"
+    assert client.get("tasks", name=task[-8:]).headers["Location"] == f"./task?id={task}"
     queue.enqueue(Work(), name=task[-8:])
-    assert client.get(name=task[-8:]).names == [task[-8:]]
+    assert client.get("tasks", name=task[-8:]).names == [task[-8:]]
 
 
 def test_held_tasks_are_listed_and_changed_apart_from_the_others(queue, mount):

@@ -271,14 +271,6 @@ def test_a_damaged_record_does_not_hide_the_others(queue, file, mount, send, err
     assert retry_the_only_row(client) == "./?done=retry&count=1"
 
 
-def test_the_addresses_of_the_list_in_0_3_0_still_show_it(queue, mount):
-    queue.enqueue(Work(), name="one", group="g")
-    client = mount(queue)
-    for query in ("status=pending", "type=work", "group=g", "name=one", "name=&type=&group="):
-        assert "Name, id or key" in client.get(f"?{query}").text, query
-        assert client.get(f"?{query}").names == client.get(f"tasks?{query}").names == ["one"]
-
-
 def test_a_failure_with_hundreds_of_dependents_counts_as_needed_and_leaves_other_rows_alone(
     site, queue, mount
 ):

@@ -16,7 +16,7 @@ def site(queue):
 def test_a_root_is_found_by_its_key_and_above_its_children(site, mount):
     root = site.crawl(60, slow=range(10))
     client = mount(site.queue, show_payloads=True)
-    assert client.get(name=KEY).headers["Location"] == f"./task?id={root}"
+    assert client.get("tasks", name=KEY).headers["Location"] == f"./task?id={root}"
     assert f"Above these: crawl {root[-8:]} waiting for 11 of 61 children" in client.get("tasks").text
     assert "Children 50 completed, 11 unfinished" in client.get("task", id=root).text
     payload = client.get("payload", id=root).text
