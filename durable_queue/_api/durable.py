@@ -73,6 +73,7 @@ from durable_queue._core.functions.register_options import (
     ErrorGates,
     Migrate,
     RegisterOptions,
+    RetryIf,
     RunIn,
     RunnerBase,
 )
@@ -84,6 +85,7 @@ from durable_queue._core.model.schedules import Schedule, ScheduleRule
 from durable_queue._core.model.states import Consumer, DeadReason, RunState
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.rules.failures import failure_of
+from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.storage.boundary import check_storage
 from durable_queue._core.storage.interface import QueueStorage, check_limit
 from durable_queue._core.storage.values import TaskFilter
@@ -146,8 +148,6 @@ if TYPE_CHECKING:
 
 type _Kind = str | type | TaskFunction[..., Any, Any] | DjangoTask
 
-_LEFT_OUT: Any = sentinel("_LEFT_OUT")
-
 MAX_SLOTS = 1_000_000
 """The upper bound of `max_concurrent_tasks`."""
 
@@ -196,15 +196,15 @@ def _guard_public_coroutines[Class: type](kind: Class) -> Class:
     return kind
 
 
-def _seeing_keywords[Init: Callable[..., None]](init: Init) -> Init:
-    """Check the keywords, and tell the constructor which ones were left out. Its defaults are public."""
+def _checking_keywords[Init: Callable[..., None]](init: Init) -> Init:
+    """Have an unknown keyword of the constructor refused with an error that names the right one."""
     known = {"storage", *(init.__kwdefaults__ or ())}
 
     @wraps(init)
     def construct(self: DurableQueue, *args: Any, **options: Any) -> None:
         with without_our_frames:
             check_keywords(options, known, init.__qualname__)
-        init(self, *args, **{"rerun_interrupted": None, "max_concurrent_tasks": _LEFT_OUT, **options})
+        init(self, *args, **options)
 
     return cast(Init, construct)
 
@@ -258,9 +258,7 @@ class DurableQueue(QueueBase):
             failure is always in `last_failure`. By default no others are kept, because they make the record larger.
         max_interruptions: how many crashes may interrupt one task. The next crash fails the task, whatever its retry
             policy. None is no limit.
-        rerun_interrupted: applies only to task classes, and not to task functions. A class that is registered without
-            its own `rerun_interrupted` gets this value. If you pass False explicitly, the log warns of each task
-            function that does not set its own. See `register`.
+        rerun_interrupted: the default for the option of this name in `register`.
         on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task is
             parked: it waits for a program that has a handler. With ``"fail"`` it fails. The default is ``"hold"``, but
             ``"fail"`` for a task class that is registered without a handler. ``"fail"`` does not fail a task that is
@@ -294,7 +292,7 @@ class DurableQueue(QueueBase):
     _own_storage: OwnStorage | None = None
     _may_live_on = True
 
-    @_seeing_keywords
+    @_checking_keywords
     def __init__(
         self,
         storage: QueueStorage | str | os.PathLike[str],
@@ -312,7 +310,7 @@ class DurableQueue(QueueBase):
         retention: Duration | None = None,
         on_unknown_type: Literal["fail", "hold"] | None = None,
         failure_history: int = 0,
-        rerun_interrupted: bool = False,
+        rerun_interrupted: bool | None = None,
         standby: bool = False,
         middleware: Iterable[Middleware] = (),
         capture: Callable[[], Mapping[str, str] | None] | None = None,
@@ -324,8 +322,6 @@ class DurableQueue(QueueBase):
         resolve_type: Callable[[str], TaskFunction[..., Any, Any] | None] | None = None,
         start: bool = True,
     ) -> None:
-        if has_default_slots := max_concurrent_tasks is _LEFT_OUT:
-            max_concurrent_tasks = 1
         if not isinstance(storage, QueueStorage):
             self._own_storage = OwnStorage(storage)
             storage = self._own_storage.storage
@@ -366,7 +362,6 @@ class DurableQueue(QueueBase):
             converter=converter,
             id_generator=id_generator,
             max_concurrent_tasks=max_concurrent_tasks,
-            has_default_slots=has_default_slots,
             max_tasks_per_process=max_tasks_per_process,
             process_initializer=process_initializer,
             resolve_type=resolve_type,
@@ -408,7 +403,7 @@ class DurableQueue(QueueBase):
         type: str | None = None,
         retries: float | None = None,
         retry_policy: RetryPolicy | None = None,
-        retry_if: Callable[[BaseException], bool] | None = None,
+        retry_if: RetryIf | None = None,
         retry_delay: Duration | Callable[[BaseException], Duration | None] | None = None,
         timeout: Duration | None = None,
         rerun_interrupted: bool | None = None,
@@ -439,16 +434,18 @@ class DurableQueue(QueueBase):
                 end.
             retry_policy: other waits, instead of `retries`, from `RetryPolicy.fixed` or `RetryPolicy.exponential`. It
                 applies to the tasks that are enqueued without a policy of their own.
-            retry_if: a function that gets the exception and returns whether to retry. By default every exception may be
-                retried. The function gets an exception group as a whole. If it declines a group of one error, it is
-                asked about that error too. The same holds for `retry_delay`.
+            retry_if: the exception class that is worth a retry, a tuple of such classes, or a function that gets the
+                exception and returns whether to retry. By default every exception may be retried. The function gets an
+                exception group as a whole. If it declines a group of one error, it is asked about that error too. The
+                same holds for `retry_delay`. Neither option gives a task retries, so a call that has none is refused,
+                unless you pass ``retries=0``.
             retry_delay: a fixed wait after an exception, or a function that gets the exception and returns how long
                 to wait. If the function returns None, the usual wait applies.
             timeout: how long one attempt may take. A function in a thread has to check for the timeout, with
                 `TaskContext.raise_if_cancelled`.
             rerun_interrupted: with True, a task that a crash interrupts runs again, and no attempt is used up. With
-                False, the interruption counts as a failed attempt. For a task function, so does a stop that cuts it
-                off. The default is True for a task function, and the queue's option of this name for a task class.
+                False, a crash or a stop that cuts the task off fails it, whatever its retries. If neither you nor the
+                queue say, a task function runs again, and for a task class the crash counts as a failed attempt.
             cache: whether to skip a call that has returned before, if its arguments, files and code are unchanged. Use
                 it only for a function whose result depends on nothing else. The files are each `Path` among the
                 arguments and in the result, so return each file that the function writes. The code includes the
@@ -641,7 +638,8 @@ class DurableQueue(QueueBase):
             options: these override the options that the call has from `Call.options`. Each is shown with its default.
 
                 * ``key=None``: makes the enqueue safe to repeat, from any process. If a task of this function with this
-                  key is stored, in any status, `enqueue` returns its id and stores nothing.
+                  key is stored, in any status, `enqueue` returns its id and stores nothing. Only a cancelled task with
+                  other arguments is replaced by the call, which keeps the id and gets another idempotency key.
                 * ``priority=0``: a task with a higher priority starts first. It is a signed 32-bit integer.
                 * ``delay=None``: how long the task waits before it may start, at most 365 days.
                 * ``run_at=None``: the earliest start as a `datetime` with a time zone, instead of `delay`.
@@ -654,25 +652,27 @@ class DurableQueue(QueueBase):
                 * ``try_until=None``: the same limit as a `datetime` with a time zone, instead of `try_for`.
                 * ``depends_on=()``: the ids of the tasks that must end first.
                 * ``on_dependency_failure=DependencyFailurePolicy.CANCEL``: what happens if one of those tasks does not
-                  complete. This task is cancelled, fails (`FAIL`), or runs anyway (`RUN`). With ``in_order="strict"``
+                  complete. This task is cancelled, fails (`FAIL`), or runs anyway (`RUN`). With ``in_order=True``
                   the default is `FAIL`, so that the group stops.
                 * ``group=None``: a name by which you can list, wait for and cancel several tasks together.
                 * ``in_order=False``: with True, the task starts only when the earlier tasks of its `group` that have
-                  this option have ended, with their retries and children. It then runs even if they have failed. It
-                  cannot have a `deduplication_key`, take outputs, or be an input or a child. With ``"strict"``, it also
-                  waits until each earlier strict task that has failed is retried with success, cancelled or deleted.
-                  Do not give keys to its children: such a child outlives a cancel, and a retry can run it out of order.
+                  this option have ended, with their retries and children. If one of them has failed, the task waits
+                  until that one is retried with success, cancelled or deleted. ``"strict"`` is the same as True. A task
+                  with ``"skip_failed"`` neither waits for a failed task nor stops the later ones. A task with this
+                  option cannot have a `deduplication_key`, take outputs, or be an input or a child. Do not give keys to
+                  its children: such a child outlives a cancel, and a retry can run it out of order.
                 * ``name=None``: a label for people, which is cut at 200 characters. It need not be unique. The library
-                  does not log it, except for a node that `enqueue_graph` leaves without a task.
+                  does not log it.
                 * ``retry_policy=None``: a `RetryPolicy` for this task alone. By default the task has that of its
                   function.
                 * ``metadata=None``: a dict of strings that the task and the middleware can read. Together with what the
                   queue's `capture` returns, it may take 8,192 bytes of JSON.
                 * ``idempotency_key=None``: the value of ``context.idempotency_key``, which by default is the task's id.
                   It does not prevent a second task.
-                * ``deduplication_key=None``: if an unfinished task of any function has this key, `enqueue` returns its
-                  id and stores nothing. The key is free again when that task ends. Do not give it together with `key`.
-                  If the task with the key will expire before its next attempt, the call is stored as a second task.
+                * ``deduplication_key=None``: if an unfinished task of this function has this key, `enqueue` returns its
+                  id and stores nothing. That task gets the call's limits of time where those are later. The key is free
+                  again when the task ends. If the task is of another function, or lacks one of this call's
+                  `depends_on`, the call is stored behind it. Do not give this option together with `key`.
                 * ``deduplicate_running=True``: with False, `enqueue` stores a second task with the same
                   `deduplication_key` if the first has already begun. The second starts after the first has ended in any
                   way.
@@ -692,10 +692,11 @@ class DurableQueue(QueueBase):
             PayloadError: the arguments cannot be stored as JSON, or would not come back equal.
             NotImplementedError: the task uses `Call.output_or` or has metadata, and the storage lacks that
                 `Capability`. `replace` needs `Capability.STEPS`, and `in_order` needs `Capability.IN_ORDER`,
-                or also `Capability.STRICT_ORDER`.
+                and with True also `Capability.STRICT_ORDER`.
             TaskNotFoundError: a dependency is not stored.
             TaskStateError: with `replace`, another function has the key and is not being cancelled. Or the task that
-                would be replaced takes outputs or has `depends_on`.
+                would be replaced takes outputs or has `depends_on`. With `key`, the cancelled task that would be
+                replaced is still running.
             QueueInUseError: with `replace`, another queue consumes the storage, and has not taken the request.
             TaskAlreadyExistsError: the queue's `id_generator` returned an id that is taken.
             EncryptionError: the storage is encrypted with other keys than this queue has.
@@ -766,7 +767,6 @@ class DurableQueue(QueueBase):
             graph: the tasks and their dependencies.
             key: makes the call safe to repeat, from any process. Every node then needs a name, because its id is made
                 from the key and the name. While a task with any of these ids is stored, the call stores nothing.
-                The log then warns of nodes that have no task, such as those that you have added since.
             group: the group of the nodes that have no group of their own.
 
         Returns:
@@ -775,6 +775,7 @@ class DurableQueue(QueueBase):
 
         Raises:
             DependencyCycleError: some nodes depend on each other in a cycle. The error's `cycle` names them.
+            TaskStateError: a node has been added since the graph was stored under its key, so it would get no task.
             Exception: any error of `enqueue`. Nothing is stored then.
         """
         return await self._enqueue(graph_nodes(graph, key, group))
@@ -925,9 +926,9 @@ class DurableQueue(QueueBase):
         Args:
             grace: how long to wait before running tasks are interrupted. By default there is no limit. A coroutine is
                 then cancelled, and a function in a thread is asked to stop. A task that ends because of this goes back
-                into the queue, and its attempt does not count. For a task function with ``rerun_interrupted=False``,
-                the attempt fails instead, unless the function has itself checked for the request and stopped. A second
-                call may shorten the grace.
+                into the queue, and its attempt does not count. With ``rerun_interrupted=False`` the task fails
+                instead, unless its function has itself checked for the request, and then raised or returned None. A
+                second call may shorten the grace.
 
         Returns:
             The ids of the tasks that were interrupted. If such a task did not end, or its record could not be written,
@@ -1195,38 +1196,42 @@ class DurableQueue(QueueBase):
 
     # Change stored tasks
 
-    async def cancel(self, task_id: str, *, force: bool = False) -> bool:
+    async def cancel(self, task_id: str, *, force: bool | None = None) -> bool:
         """Cancel a task, together with the unfinished inputs and children in its tree.
 
-        A running task is asked to stop. The tree is cancelled even if the task itself has ended. If a failed dependency
-        has already cancelled the task, a retry of that dependency with its dependents no longer reopens it.
-        A failed task with ``in_order="strict"`` becomes a cancelled one, so that its group goes on.
+        A running task is stopped as at its timeout: its coroutine is cancelled, its process is killed, and its thread
+        is asked to stop. The tree is cancelled even if the task itself has ended. If a failed dependency has already
+        cancelled the task, a retry of that dependency no longer reopens it. A failed task with ``in_order=True``
+        becomes a cancelled one, so that its group goes on.
 
         An input or a child continues if it has a key of either kind, if you enqueued it yourself, or if a task outside
         the tree still needs it.
 
         Args:
             task_id: the id of the task.
-            force: whether to also cancel the coroutine of a running task, or kill its process. Without it, a function
-                that never checks for the request runs to its end.
+            force: whether to cancel a coroutine and kill a process. With False they are only asked to stop. The default
+                is True, but False for a task with ``rerun_interrupted=False``.
 
         Returns:
-            False if the task stays completed or failed, and otherwise True. A running task can still complete, if its
-            function returns first.
+            False if the task stays completed or failed, and otherwise True. A running task still completes if its
+            function returns without having seen the request. Its dependents then end as if it had been cancelled.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         check_name(task_id, "task_id")
-        self._engine.cancelled_keys.note("task", task_id)
-        return await self._call(Cancel(task_id, bool(force)))
+        return await self._call(Cancel(task_id, None if force is None else bool(force)))
 
-    async def cancel_group(self, group: str) -> int:
+    async def cancel_group(self, group: str, *, force: bool | None = None) -> int:
         """Cancel the tasks of a group, together with their inputs and children.
 
         A dependent outside the group follows its `on_dependency_failure`. A task that has only inherited the group
-        continues if a task outside still needs it. The failed tasks with ``in_order="strict"`` are cancelled too.
+        continues if a task outside still needs it. The failed tasks with ``in_order=True`` are cancelled too.
+
+        Args:
+            group: the name of the group.
+            force: as in `cancel`.
 
         Returns:
             How many tasks of the group were cancelled or asked to stop.
@@ -1235,26 +1240,26 @@ class DurableQueue(QueueBase):
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         check_name(group, "group")
-        self._engine.cancelled_keys.note("group", group)
-        return await self._call(CancelGroup(group))
+        return await self._call(CancelGroup(group, None if force is None else bool(force)))
 
     async def retry(
         self,
         task_id: str,
         *,
         retry_policy: RetryPolicy | None = None,
-        dependents: bool = False,
+        dependents: bool = True,
         fresh: bool = False,
         causes: bool = False,
     ) -> str:
         """Run a failed or cancelled task again under the same id, with all its attempts.
 
-        The inputs and children that the task needs are retried with it, unless they have completed. The function of a
-        parent that has returned its children is not called again. A task that is postponed or is waiting for its next
-        attempt stops waiting.
+        The tasks that ended because of it are retried with it. So are the inputs and children that it needs, unless
+        they have completed. The function of a parent that has returned its children is not called again. A task that is
+        postponed or is waiting for its next attempt stops waiting. If the task has been retried already, and has not
+        failed again, the call does nothing.
 
-        A task that has ended loses the limits that `expires_in`, `try_for` and the like have set. The log warns if the
-        task is outdated by a newer call with `replace=True`. A task with `in_order` keeps its place.
+        A task that has ended loses the limits that `expires_in`, `try_for` and the like have set. A task with
+        `in_order` keeps its place.
 
         A task cannot be retried while an active task has its key. The exception is a parent whose key an earlier task
         has. That parent is retried, and waits for the earlier task.
@@ -1266,7 +1271,7 @@ class DurableQueue(QueueBase):
             task_id: the id of the task.
             retry_policy: another retry policy for the task. By default the task keeps its policy.
             dependents: whether to also retry the tasks that failed or were cancelled because of this one, at any depth.
-                Those that you have cancelled since stay cancelled.
+                A dependent is skipped if you have cancelled it since, if it is outdated, or if its key is taken.
             fresh: whether to forget the task's finished steps and its children, so that all its work is done again.
                 Children without a key are cancelled.
             causes: whether to also retry the failed and cancelled tasks that keep this one from running, at any depth.
@@ -1278,10 +1283,10 @@ class DurableQueue(QueueBase):
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
-            TaskStateError: the task cannot be retried, and nothing has changed. Either the task is not failed,
-                cancelled or waiting for a retry. Or a task that would be retried cannot have its key. Or a
-                dependency did not complete, which with `causes` matters only if the dependency was deleted. Or a task
-                with `in_order`, or one of its children, would run out of order.
+            TaskStateError: the task cannot be retried, and nothing has changed. Either the task has never failed or
+                been cancelled. Or it is outdated by a newer call with `replace` or `in_order`. Or the task, or one that
+                it needs, cannot have its key. Or a dependency did not complete, which with `causes` matters only if the
+                dependency was deleted. Or a child of a task with `in_order` would run out of order.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         check_name(task_id, "task_id")
@@ -1323,15 +1328,15 @@ class DurableQueue(QueueBase):
         return await self._call(RetryGroup(group, since, retry_policy))
 
     async def replay(
-        self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = False
+        self, task_id: str | None = None, *, reason: DeadReason | None = None, dependents: bool = True
     ) -> ReplayResult:
         """Retry all dead letters that have one reason, or retry one task.
 
         As with `retry`, a task keeps its id and its keys. An effect that was recorded under its `idempotency_key` is
         therefore found again.
 
-        With `reason`, a task with `in_order` is retried even if it passes an earlier failure of its group. The log
-        warns of that. Use `retry_group` to retry such tasks in their order.
+        With `reason`, a task with ``in_order="skip_failed"`` is retried even if it passes an earlier failure of its
+        group. The log warns of that. Use `retry_group` to retry such tasks in their order.
 
         Args:
             task_id: the id of any task that `retry` accepts.
@@ -1453,7 +1458,7 @@ class DurableQueue(QueueBase):
     async def delete(self, task_id: str) -> None:
         """Delete a task that has ended and that no other task needs.
 
-        The tasks that a failed task with ``in_order="strict"`` has stopped do not need it, and go on.
+        The tasks that a failed task with ``in_order=True`` has stopped do not need it, and go on.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.
@@ -1472,9 +1477,10 @@ class DurableQueue(QueueBase):
     ) -> int:
         """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
 
+        A completed task also stays while a failed or cancelled task depends on it, because a retry needs it.
         With `in_order`, the first completed task after a failed or cancelled one stays as long as that one does.
         A child of a task with `in_order` stays while a task below that child is unfinished.
-        A failed task with ``in_order="strict"`` stays while a later such task waits.
+        A failed task with ``in_order=True`` stays while a later such task waits.
 
         Args:
             statuses: the statuses of the tasks to delete: completed, failed or cancelled.
@@ -1772,6 +1778,9 @@ class DurableQueue(QueueBase):
     ) -> list[DeadLetter]:
         """Return the failed and expired tasks, each with the reason, oldest first.
 
+        A task that is outdated by a newer call with `replace` or `in_order` is left out, because it cannot be retried.
+        So is a task that has failed because of it. `get_tasks` lists them.
+
         Args:
             limit: the most entries to return.
             after: the last entry of the previous page.
@@ -1788,7 +1797,8 @@ class DurableQueue(QueueBase):
         check_kind(after, DeadLetter, "after", "a DeadLetter")
         check_kind(reason, DeadReason, "reason", "a DeadReason")
         self._engine.binding.bind()
-        return await dead_letters(self._engine.queries, limit, after, reason)
+        tx = Transaction(self._engine.storage, self._engine.clock.now())
+        return await self._engine.writer.read(dead_letters(self._engine.queries, tx, limit, after, reason))
 
     async def progress(self) -> dict[str, ProgressReport]:
         """Return the latest progress reports of the running tasks, by id. It works from any process."""
@@ -1917,7 +1927,7 @@ class DurableQueue(QueueBase):
         return [self._engine.registry.name_of(kind) for kind in types]
 
     def _enqueue(self, nodes: Sequence[Node], *, warns: bool = False) -> Awaitable[dict[str, str]]:
-        return enqueue(nodes, self._engine, self._engine.writer, self._engine.begin_enqueue, warns=warns)
+        return enqueue(nodes, self._engine, warns=warns)
 
     async def _call[T](self, operation: Operation[T]) -> T:
         return await self._engine.dispatcher.call(operation, self._engine.begin_call)

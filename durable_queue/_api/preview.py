@@ -7,6 +7,7 @@ from typing import Any
 from durable_queue._core.functions.enqueue_options import checked_reschedule_options
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.rules import cancelling, deleting, holding
+from durable_queue._core.rules.outdated import Bookmark
 from durable_queue._core.rules.reopening import Chosen, retry
 from durable_queue._core.rules.rescheduling import reschedule
 from durable_queue._core.rules.transaction import Transaction
@@ -30,6 +31,7 @@ class Preview:
         boundary = storage if isinstance(storage, StorageBoundary) else StorageBoundary(storage)
         self._tx = Transaction(boundary, now)
         self._open = _open
+        self._bookmark = Bookmark()
 
     @property
     def changes(self) -> Mapping[str, StoredTask | None]:
@@ -43,15 +45,24 @@ class Preview:
 
     async def cancel_group(self, group: str) -> int:
         """See `DurableQueue.cancel_group`."""
-        return await self._try(cancelling.cancel_group(self._tx, check_name(group, "group")))
+        count, _ = await self._try(cancelling.cancel_group(self._tx, check_name(group, "group")))
+        return count
 
     async def retry(
-        self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
+        self, task_id: str, *, dependents: bool = True, causes: bool = False, fresh: bool = False
     ) -> str:
         """See `DurableQueue.retry`."""
         check_name(task_id, "task_id")
         return await self._try(
-            retry(self._tx, task_id, retry_policy=None, dependents=dependents, causes=causes, fresh=fresh)
+            retry(
+                self._tx,
+                task_id,
+                retry_policy=None,
+                dependents=dependents,
+                causes=causes,
+                fresh=fresh,
+                bookmark=self._bookmark,
+            )
         )
 
     async def hold(self, task_id: str | None = None, *, group: str | None = None) -> int:

@@ -14,7 +14,7 @@ from durable_queue._core.rules.precedence import is_last_run
 from durable_queue._core.util import json_text
 from durable_queue._core.util.signatures import POSITIONAL
 
-UNREADABLE = ""
+_UNREADABLE = ""
 """The name under which a task has its own id among the arguments of its key, if those cannot be compared."""
 
 _OF_TRACES = ("traceparent", "tracestate")
@@ -47,10 +47,6 @@ class CallKey(NamedTuple):
         """How many tasks a full call has."""
         assert self.task_type.batched is not None
         return self.task_type.batched.size if self.only is None else len(self.only)
-
-    def has_limits_of(self, other: CallKey) -> bool:
-        """Whether another key differs at most in its arguments and metadata."""
-        return (self.limit_key, self.rates, self.only) == (other.limit_key, other.rates, other.only)
 
 
 class CallKeys:
@@ -105,7 +101,7 @@ def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
         if not is_current:
             if places or facts:
                 # `migrate` may move these to other arguments.
-                return frozenset([(UNREADABLE, task.id)])
+                return frozenset([(_UNREADABLE, task.id)])
             data = migrated(task, data, task_type.version, task_type.migrate)
         del data[task_type.batched.parameter]
         return frozenset(
@@ -113,4 +109,4 @@ def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
             for name, value in data.items()
         )
     except Exception:  # noqa: BLE001 - the attempt of this task will say what is wrong, in a call of its own
-        return frozenset([(UNREADABLE, task.id)])
+        return frozenset([(_UNREADABLE, task.id)])

@@ -1,15 +1,14 @@
 """Learns from the ready tasks that a search has passed because they have other keys.
 
 If a function's tasks have many different keys, each search would read and decode hundreds of them to find a few. So one
-search also serves the next calls. And if most keys have a single task, the program gets a warning.
+search also serves the next calls.
 """
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import islice
 
-from durable_queue._batches.keys import UNREADABLE, CallKey
-from durable_queue._core.engine.notices import Notice
+from durable_queue._batches.keys import CallKey
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.rules.ready_cache import MAX_SKIPPED
 
@@ -23,8 +22,6 @@ class PassedTasks:
     def __init__(self) -> None:
         # By type and id, the ids of all passed tasks that have the same key.
         self._partners: dict[str, dict[str, Sequence[str]]] = defaultdict(dict)
-        # By type, the hashes of the keys that have had a single task since the last call with several.
-        self._keys_of_one: dict[str, set[int]] = defaultdict(set)
 
     def take_partners(self, task: StoredTask) -> Sequence[str] | None:
         """Return the ids of the other tasks that a search has seen with a claimed task's key; None if it cannot tell.
@@ -34,16 +31,13 @@ class PassedTasks:
         ids = self._partners[task.type].pop(task.id, None)
         return None if ids is None else [other for other in ids if other != task.id]
 
-    def note_search(
-        self, key: CallKey, passed: Mapping[str, CallKey], *, is_full: bool, is_alone: bool
-    ) -> None:
+    def note_search(self, key: CallKey, passed: Mapping[str, CallKey], *, is_full: bool) -> None:
         """Learn from a search.
 
         Args:
             key: what it has searched for.
             passed: by id and in ready order, the keys of the tasks that did not fit.
             is_full: whether it has found all that it wanted, and so may have ended early.
-            is_alone: whether its call has a single task all the same.
         """
         name, ids_by_key = key.task_type.name, defaultdict(list)
         for task_id, other in passed.items():
@@ -54,27 +48,3 @@ class PassedTasks:
             self._partners[name] = {
                 one: ids for ids in ids_by_key.values() if ids[-1] in known for one in ids
             }
-        if not is_alone:
-            self._keys_of_one[name].clear()
-        # Keys of limits and halves are meant to keep tasks apart, so those get no warning.
-        single = [other for other, ids in ids_by_key.items() if len(ids) == 1 and other.has_limits_of(key)]
-        seen = self._keys_of_one[name]
-        seen.update(map(hash, single))
-        if len(seen) >= MANY_KEYS:
-            seen.clear()
-            key.task_type.notices.warn(_calls_have_one_item(key, single[0]))
-
-
-def _calls_have_one_item(one: CallKey, other: CallKey) -> Notice:
-    names = sorted({name for name, _ in one.arguments ^ other.arguments})
-    if UNREADABLE in names:
-        cause = "its stored calls do not fit its parameters, or are of an older version"
-    elif names:
-        cause = f"the argument {names[0]!r} differs; make it a part of the item"
-    else:
-        entry = min(name for name, _ in one.metadata ^ other.metadata)
-        cause = (
-            f"the metadata {entry!r} differs, and the queue's middleware runs once for each call; make it a part of "
-            "the item, or leave it out for these tasks"
-        )
-    return Notice("one item", f"many calls of the batched function {{}} have only one item, because {cause}")

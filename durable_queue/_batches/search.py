@@ -97,8 +97,7 @@ class PoolSearch:
             pool.takes_repetitions = may_find_more = True
         has_taken_all = has_searched and not (may_find_more or self._passed or await self._has_left_ready(tx))
         pool.note_search(found, may_find_more=may_find_more, has_taken_all=has_taken_all)
-        is_alone = len(pool.members) + len(found) == 1
-        pool.merging.passed.note_search(self._key, self._passed, is_full=is_full, is_alone=is_alone)
+        pool.merging.passed.note_search(self._key, self._passed, is_full=is_full)
 
     async def _has_left_ready(self, tx: Transaction) -> bool:
         """Whether a task of the function is still ready, such as one with another key."""

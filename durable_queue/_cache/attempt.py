@@ -13,7 +13,6 @@ from durable_queue._cache.cache import Cache, Miss
 from durable_queue._cache.calls import IdentifiedCall, identify
 from durable_queue._cache.entries import results_in, text_of
 from durable_queue._cache.equal_calls import AnyCall
-from durable_queue._cache.sentences import HAS_TIMED_OUT, WAS_STOPPED
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.handlers.backend import HandlerReturn
 from durable_queue._core.engine.notices import cache_skips_effect
@@ -146,11 +145,6 @@ class CachedAttempt:
         if is_result(value):
             self.miss.watch.look_after(paths_in(value))
         return value
-
-    def distrust_result(self, *, has_timed_out: bool) -> None:
-        """Keep the result of a function with `cache` from being stored, because the function was asked to stop."""
-        if self.miss is not None:
-            self.miss.obstacle = HAS_TIMED_OUT if has_timed_out else WAS_STOPPED
 
     async def remember(self, returned: HandlerReturn, outcome: Outcome) -> None:
         """Give the outcome of a function with `cache` its entry, or warn why it gets none."""

@@ -156,8 +156,6 @@ def _is_not_stored(reason: str, way_out: str) -> Notice:
 _CACHE_BY = "if a completed call must never be repeated, use cache_by= instead of cache="
 
 HAS_EARLIER_STEPS = _is_not_stored("the call has used the steps of an earlier attempt", _CACHE_BY)
-HAS_TIMED_OUT = _is_not_stored("the call took longer than its timeout", f"increase timeout=, or {_CACHE_BY}")
-WAS_STOPPED = _is_not_stored("the call was asked to stop and may have returned early", _CACHE_BY)
 HAS_HANDED_OFF = _is_not_stored("the call has handed its work off", _CACHE_BY)
 BEGAN_BEFORE_START = _is_not_stored("the call went to a cluster before this queue was started", _CACHE_BY)
 FILE_CANNOT_BE_CHECKED = _is_not_stored(

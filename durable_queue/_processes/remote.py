@@ -42,6 +42,7 @@ from durable_queue._core.util.error_json import error_from_json, error_to_json, 
 from durable_queue._core.util.fork import Process
 from durable_queue._core.util.greenlets import separate_greenlets
 from durable_queue._core.util.placeholders import placeholders_in
+from durable_queue._core.util.subprocesses import ended_subprocesses
 from durable_queue._core.values.codec import encode_result, usual_converter
 from durable_queue._core.values.functions import annotation_of
 from durable_queue._core.values.values import ValueCodecs
@@ -112,7 +113,9 @@ class RemoteBackend(Backend):
     def _attempt(self, handler: Callable[..., Any], task: object, middleware: Sequence[Middleware]) -> Any:
         current_backend.set(self)
         self._function = handler if isinstance(task, Arguments) else None
+        subprocesses = ended_subprocesses()
         value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
+        has_ended_subprocess = subprocesses != ended_subprocesses()
         self.has_returned = True
         self.check_programs()
         calls = _calls_in([value, *(spawned.task for spawned in self.spawned)])
@@ -121,10 +124,15 @@ class RemoteBackend(Backend):
         if unused := last_unused(self.taken):
             self.warn(output_is_unused(str(unused.function)))
         is_for_cache = self.has_read_dependencies or self.has_read_metadata or self.code or self._plain_calls
-        if not (calls or self.spawned or self._notices or is_for_cache):
+        if not (calls or self.spawned or self._notices or is_for_cache or has_ended_subprocess):
             return value
         return self.returned(value)._replace(
-            calls=calls, taken=(), notices=self._notices, code=self.code, plain_calls=self._plain_calls
+            calls=calls,
+            taken=(),
+            notices=self._notices,
+            code=self.code,
+            plain_calls=self._plain_calls,
+            has_ended_subprocess=has_ended_subprocess,
         )
 
     def _call_to_end(self, handler: Callable[..., Any], task: object) -> Any:
@@ -133,8 +141,7 @@ class RemoteBackend(Backend):
             # The handler is a plain wrapper around a coroutine function.
             value = self.call(_awaited(value))
         self.check_programs()
-        if value is None:
-            self.check_finished()
+        self.check_finished(value)
         return value
 
     def check_marker(self, text: str | None, given: Any, converter: cattrs.Converter) -> None:

@@ -140,9 +140,9 @@ async def test_by_default_a_call_waits_only_while_other_tasks_run(new_shop, cloc
 async def test_a_backlog_in_order_does_not_wait_between_its_items(new_shop):
     """S35.9."""
     shop = new_shop(9, wait=60)
-    await shop.add([1, 2, 3], group="a", in_order=True)
+    await shop.add([1, 2, 3], group="a", in_order="skip_failed")
     await shop.run()
-    await shop.add([4], group="a", in_order=True)
+    await shop.add([4], group="a", in_order="skip_failed")
 
     assert await shop.run() == [[1], [2], [3]]
 

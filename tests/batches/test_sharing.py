@@ -135,8 +135,8 @@ async def test_tasks_that_may_not_start_do_not_join(new_shop, clock):
 async def test_a_call_has_one_item_of_each_ordered_group(new_shop):
     """S35.3."""
     shop = new_shop(9, queue={"max_concurrent_tasks": 3})
-    await shop.add([1, 2, 3], group="a", in_order=True)
-    await shop.add([11, 12], group="b", in_order=True)
+    await shop.add([1, 2, 3], group="a", in_order="skip_failed")
+    await shop.add([11, 12], group="b", in_order="skip_failed")
 
     assert [*map(sorted, await shop.run())] == [[1, 11], [2, 12], [3]]
 

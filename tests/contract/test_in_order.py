@@ -98,7 +98,7 @@ async def test_the_order_survives_new_keys_a_compaction_and_a_backup(tmp_path):
         tmp_path / "queue.db",
         tmp_path / "copy.db",
         [],
-        {"group": "item", "in_order": True},
+        {"group": "item", "in_order": "skip_failed"},
     )
     old, new = new_key(), new_key()
 

@@ -74,4 +74,4 @@ class ReaderWithCopiedCapabilities(Lookups, TransactionReader):
 def test_lookups_that_cannot_find_the_end_of_a_group_refuse_in_order(kind):
     assert enqueue(kind([]), group="item")
     with pytest.raises(NotImplementedError, match="in_order"):
-        enqueue(kind([]), group="item", in_order=True)
+        enqueue(kind([]), group="item", in_order="skip_failed")

@@ -53,7 +53,7 @@ def test_a_task_is_stored_with_its_transaction_and_keeps_its_id_and_time(project
 def test_tasks_with_in_order_line_up_as_they_were_enqueued(project):
     project.shell("""
         def append(name):
-            enqueue(tasks.count_users.bind(), name=name, group="item", in_order=True)
+            enqueue(tasks.count_users.bind(), name=name, group="item", in_order="skip_failed")
 
         append("first")
         with transaction.atomic():

@@ -266,7 +266,7 @@ def test_a_change_is_tried_for_a_day_and_then_given_up(guide, server, clock):
 
         def send(title):
             call = post.bind("/items/7", {"title": title})
-            return queue.enqueue(call, group="7", in_order=True, try_for=timedelta(days=1))
+            return queue.enqueue(call, group="7", in_order="skip_failed", try_for=timedelta(days=1))
 
         def sleep_through(hours):
             # Without the pause, the queue's thread could retry at any time on the way.
@@ -296,7 +296,7 @@ def account(tmp_path):
 
 def enqueue_two(guide, queue):
     for title in "Milk", "Oat milk":
-        queue.enqueue(guide.post.bind("/items/7", {"title": title}), group="7", in_order=True)
+        queue.enqueue(guide.post.bind("/items/7", {"title": title}), group="7", in_order="skip_failed")
 
 
 @pytest.mark.parametrize("reconnects", [True, False])

@@ -346,7 +346,7 @@ async def test_a_missing_await_is_named(program, connect):
 
 async def test_tasks_join_the_end_of_their_group(program, db):
     """Although the clock of the enqueuer is behind, and later tasks have higher priorities."""
-    calls, order = [], {"group": "it's {100%} ü" * 30, "in_order": True}
+    calls, order = [], {"group": "it's {100%} ü" * 30, "in_order": "skip_failed"}
     queue = await program(lambda work, context: calls.append(work.n))
     await queue.enqueue(Work(1), **order)
     enqueuer = PostgresEnqueuer(db, await program(clock=FakeQueueClock(EPOCH)))

@@ -14,7 +14,7 @@ from tests.helpers.support import Work
 from tests.helpers.waiting import eventually
 from tests.postgres.test_open_transactions import SNAPSHOTS, impatient
 
-ORDER = {"group": "item", "in_order": True}
+ORDER = {"group": "item", "in_order": "skip_failed"}
 LEVELS = ["READ COMMITTED", *SNAPSHOTS]
 
 

@@ -142,7 +142,7 @@ async def test_no_search_in_a_group_walks_it(open_postgres, program, connect, po
             read.append((await connection.query("test", ROWS_READ))[0][0] - before)
 
     db = await connect()
-    await PostgresEnqueuer(db, await program()).enqueue(Work(), group="item", in_order=True)
+    await PostgresEnqueuer(db, await program()).enqueue(Work(), group="item", in_order="skip_failed")
     await db.execute(f"SET search_path = {schema}")
     read += await (await db.execute(ROWS_READ)).fetchone()
 

@@ -20,7 +20,7 @@ def test_the_next_run_repeats_only_the_calls_that_were_not_passed(tmp_path):
     @task
     def main() -> None:
         for text in "abcd":
-            TaskContext.current().spawn(send.bind(text), group="item", in_order=True)
+            TaskContext.current().spawn(send.bind(text), group="item", in_order="skip_failed")
 
     for _ in range(2):
         with pytest.raises(TaskFailedError, match="with in_order is not repeated"):

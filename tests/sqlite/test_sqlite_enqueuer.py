@@ -74,7 +74,7 @@ async def test_a_task_is_stored_with_the_changes_of_the_application(app, queue):
 
 async def test_a_task_with_a_key_may_wait_for_an_unfinished_one(app, queue):
     """S32.3: so an outbox with a backlog takes further changes."""
-    enqueuer, options = SqliteEnqueuer(app.connection, queue), {"group": "item", "in_order": True}
+    enqueuer, options = SqliteEnqueuer(app.connection, queue), {"group": "item", "in_order": "skip_failed"}
     await app.order(1)
     first = await app.call(enqueuer.enqueue, Work(1), key="a", **options)
     second = await app.call(enqueuer.enqueue, Work(2), key="b", **options)
@@ -360,7 +360,7 @@ def test_a_program_without_an_event_loop_gives_its_own_queue(path):
 
 async def test_tasks_join_the_end_of_their_group(app, queue, storage, clock):
     """Although the clock of the enqueuer is behind, and later tasks have higher priorities."""
-    calls, order = [], {"group": "item", "in_order": True}
+    calls, order = [], {"group": "item", "in_order": "skip_failed"}
     queue.register(Work, lambda task, context: calls.append(task.n), replace=True)
     await queue.enqueue(Work(1), **order)
     enqueuer = SqliteEnqueuer(app.connection, make_queue(storage, FakeQueueClock(clock.now() - SECOND)))

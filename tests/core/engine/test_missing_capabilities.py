@@ -65,7 +65,7 @@ async def test_a_cached_function(declared, missing):
     assert named_in(refusal.value) == missing
 
 
-IN_ORDER = {"group": "g", "in_order": True}
+IN_ORDER = {"group": "g", "in_order": "skip_failed"}
 REPLACE = {"deduplication_key": "k", "replace": True}
 
 

@@ -222,9 +222,9 @@ async def test_a_coroutine_that_completes_long_after_a_cancel_gets_a_warning(
     ("attempts", "options", "count"),
     [
         (math.inf, {"expires_in": HOUR}, 1),
-        (9, {"expires_in": HOUR, "group": "chat", "in_order": True}, 1),
+        (9, {"expires_in": HOUR, "group": "chat", "in_order": "skip_failed"}, 1),
         (9, {"expires_in": HOUR}, 0),
-        (math.inf, {"expires_in": 9 * HOUR, "group": "chat", "in_order": True}, 0),
+        (math.inf, {"expires_in": 9 * HOUR, "group": "chat", "in_order": "skip_failed"}, 0),
         (math.inf, {"expires_in": HOUR, "try_for": 9 * HOUR}, 0),
         (math.inf, {}, 0),
     ],

@@ -281,7 +281,7 @@ async def test_the_order_is_ignored_without_what_it_needs(hidden):
 
     assert not ForwardingStorage(storage).capabilities & (Capability.IN_ORDER | Capability.STRICT_ORDER)
     with pytest.raises(NotImplementedError, match="in_order"):
-        await queue.enqueue(Work(), group="item", in_order=True)
+        await queue.enqueue(Work(), group="item", in_order="skip_failed")
 
 
 async def test_a_subclass_of_memory_lists_a_group_with_its_own_method():

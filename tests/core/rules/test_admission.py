@@ -7,7 +7,8 @@ import pytest
 
 from durable_queue import DependencyCycleError, TaskCancelled, TaskEnqueued, TaskFailed, TaskStatus
 from durable_queue._core.engine.events.subscribers import events_of
-from durable_queue._core.rules.admission import Draft, admit
+from durable_queue._core.rules.admission import admit
+from durable_queue._core.rules.drafts import Draft
 from durable_queue._core.rules.transitions import PENDING
 from durable_queue._core.storage.ordering import dependencies_first
 from tests.core.rules.world import FAIL, NOW, RUN, World, new_transaction, record

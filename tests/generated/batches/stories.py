@@ -152,7 +152,7 @@ class Story:
         number = self._chance.randrange(6) if function.cache else len(self.jobs)
         options = {"priority": self._rarely(-1, 5) or 0, "metadata": {"tenant": self._rarely("y") or "x"}}
         if not through and (group := self._rarely("one", "two")):
-            options |= {"group": group, "in_order": True}
+            options |= {"group": group, "in_order": "skip_failed"}
         model = self._rarely("small", "large")
         job = Job(
             f"j{len(self.jobs)}",

@@ -13,7 +13,7 @@ def test_the_next_task_starts_when_the_running_handler_has_ended(place, tmp_path
     (tmp_path / "last").touch()
     calls = [finish.bind(str(tmp_path / name)) for name in ("first", "middle", "last")]
 
-    first, middle, last = queue.enqueue_all(calls, group="test", in_order=True)
+    first, middle, last = queue.enqueue_all(calls, group="test", in_order="skip_failed")
     until(lambda: queue.progress_of(first))
     queue.cancel(middle)
     assert_task(queue.get_task(last), "waiting")

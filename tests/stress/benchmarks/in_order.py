@@ -96,13 +96,15 @@ class _Outbox:
         batch = [Work()] * (waiting if len(self._lines) == 1 else 1)
         for _ in range(waiting // len(batch)):
             group = next(self._turns)
-            self._lines[group] += await self.queue.enqueue_all(batch, group=group, in_order=True)
+            self._lines[group] += await self.queue.enqueue_all(batch, group=group, in_order="skip_failed")
 
     async def append(self):
         with self._timing("an append"):
             for _ in range(BATCH):
                 group = self._shortened.pop()
-                self._lines[group].append(await self.queue.enqueue(Work(), group=group, in_order=True))
+                self._lines[group].append(
+                    await self.queue.enqueue(Work(), group=group, in_order="skip_failed")
+                )
 
     async def cancel(self):
         ids = []

@@ -1,4 +1,4 @@
-"""The law of ``in_order=True``, checked for one group from what its callers and functions have journalled.
+"""The law of ``in_order="skip_failed"``, checked for one group from what its callers and functions have journalled.
 
 A moment is a reading of a clock that all processes share.
 """

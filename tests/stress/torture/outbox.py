@@ -68,7 +68,7 @@ class Outbox:
         ]
         self._note("append", group, fates=fates)
         ids = await queue.enqueue_all(
-            calls, group=group, in_order="strict" if group == STRICT else True, **options
+            calls, group=group, in_order=True if group == STRICT else "skip_failed", **options
         )
         self._note("answer", group, fates=fates)
         self._ids.update(zip(fates, ids, strict=True))

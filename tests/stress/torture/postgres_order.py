@@ -1,4 +1,4 @@
-"""The part of `postgres` that checks the calls with ``in_order=True``.
+"""The part of `postgres` that checks the calls with ``in_order="skip_failed"``.
 
 Nothing can stop the handler of a consumer that is suspended or cut off. So an attempt counts only until the next
 take-over.

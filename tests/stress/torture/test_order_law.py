@@ -1,4 +1,4 @@
-"""The check of ``in_order=True`` finds each breach, and accepts what only looks like one."""
+"""The check of ``in_order="skip_failed"`` finds each breach, and accepts what only looks like one."""
 
 import pytest
 

@@ -159,7 +159,7 @@ class Story:
                 {"expires_in": 5},
                 {"priority": 1},
                 {"group": "group"},
-                {"group": "group", "in_order": True},
+                {"group": "group", "in_order": "skip_failed"},
                 {"depends_on": self.ids[-1:]},
                 {"deduplication_key": "key"},
             ]

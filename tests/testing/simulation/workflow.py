@@ -72,7 +72,7 @@ def history(seed, new_storage):
         with BlockingQueue(new_storage(), **options) as queue, collect_events(queue) as before:
             reports = queue.enqueue_all([report.bind(4), report.bind(3)], group="reports")
             for number in range(4):
-                queue.enqueue(send.bind(number), group="outbox", in_order=True)
+                queue.enqueue(send.bind(number), group="outbox", in_order="skip_failed")
             queue.schedule("sum", total.bind([1]), every=9)
             advance(queue, clock, 10)
             running = queue.counts()["running"]

@@ -42,9 +42,6 @@ class CachedAttempt(Protocol):
     def call_watched(self, call: Callable[[], Any], is_result: Callable[[Any], bool]) -> Any:
         """Call the function in this thread, and look at its files before and after."""
 
-    def distrust_result(self, *, has_timed_out: bool) -> None:
-        """Note that the function was asked to stop, and so may have returned a part of its result."""
-
     async def remember(self, returned: HandlerReturn, outcome: Outcome) -> None:
         """Give an outcome its entry."""
 

@@ -113,13 +113,9 @@ class HandlerCall(Stoppable):
         return self._stopped_by is not None
 
     def _raise_if_given_up(self, value: object) -> None:
-        """Raise TaskCancelledError if the handler has seen a request to stop, and then returned None.
-
-        The coroutine handler of a task class is exempt: it is promised that any return completes its task.
-        But no handler completes if one of its programs has not done its work.
-        """
+        """Raise TaskCancelledError if the handler has seen a request to stop, or has lost one of its programs."""
         if self._backend.programs:
             self._backend.check_programs()
-        can_give_up = self._type is not None and (self._type.is_plain or self._type.signature is not None)
-        if value is None and can_give_up and self._backend.requested is None:
-            self._backend.check_finished()
+        # After a hand-off or a postponement, the return does not say that the work is done.
+        if self._backend.has_seen_request and self._backend.requested is None:
+            self._backend.check_finished(value)

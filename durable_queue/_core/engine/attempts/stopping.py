@@ -5,17 +5,17 @@ flag that the handler sees in its context, and it cancels the handler's coroutin
 coroutine, and passes that on in its own way. A thread cannot be cancelled, so only its steps are, and it keeps its slot
 until it returns.
 
-A handler that returns in spite of a stop completes its task. The exception is a task function or a plain handler that
-has noticed the stop and returns None: it has given up, which counts as raising `TaskCancelledError`. If a stopped
-handler raises, the reason for the stop decides what follows:
+A handler that returns without having seen the stop completes its task. One that has seen it may have done only a part
+of its work, so its return counts as raising `TaskCancelledError`. If a stopped handler raises, the reason for the stop
+decides what follows:
 
     TIMEOUT  The attempt fails with `TaskTimeoutError` in place of the handler's error. It may be retried.
     FORCE    The error stays as it is. The task's record says that it is to be cancelled, so the write cancels it.
-             A cancellation without `force` ends the same way, but it only sets the flag.
+             A cancellation that only asks ends the same way, but it only sets the flag.
     GRACE    The task is requeued, and the attempt does not count. The stopping queue waits `CLEANUP_GRACE` for that.
              Then it abandons the attempt: the handler runs on, its outcome is dropped, and the next start recovers it.
-             A task function with ``rerun_interrupted=False`` that has begun is requeued only if it has itself read the
-             request and ended. Otherwise its attempt fails, as after a crash.
+             A task with ``rerun_interrupted=False`` that has begun is requeued only if its handler has itself read the
+             request, and then raised or returned None. Otherwise it fails, as after a crash.
     HOLD     The task is requeued, and the attempt does not count.
 
 Of several reasons the first one decides, except that GRACE overrides the others. A task that is to be cancelled is
@@ -32,15 +32,15 @@ from durable_queue._core.clock import TimerHandle
 from durable_queue._core.engine.attempts.cache_seam import CachedAttempt
 from durable_queue._core.engine.attempts.local import LocalBackend, Services
 from durable_queue._core.engine.attempts.runner import Runner
-from durable_queue._core.engine.notices import IGNORES_CANCEL, OUTLASTS_TIMEOUT
+from durable_queue._core.engine.notices import OUTLASTS_TIMEOUT
 from durable_queue._core.engine.registry.task_type import TaskType
-from durable_queue._core.rules.outcomes import Completed, HandedOff, Outcome
+from durable_queue._core.rules.outcomes import HandedOff, Outcome
 
 CLEANUP_GRACE = timedelta(seconds=1)
 """How long a cancelled handler may clean up before it is cancelled again or abandoned."""
 
 OVERDUE_SECONDS = 5.0
-"""How long a thread may go on after its timeout, or a coroutine after a `cancel`, before the queue says so."""
+"""How long a thread may go on after its timeout before the queue says so."""
 
 
 class Stopped(Enum):
@@ -48,7 +48,7 @@ class Stopped(Enum):
 
     Attributes:
         TIMEOUT: it has run for longer than the `timeout` of its type.
-        FORCE: its task was cancelled with `force`.
+        FORCE: its task was cancelled, and that cancel does not only ask.
         GRACE: the grace period of a stop is over, the lock is lost, or another handler is ending the program.
         HOLD: a hold interrupts it.
     """
@@ -100,7 +100,6 @@ class Stoppable:
     _stopped_by: Stopped | None = None
     _cancellation: weakref.ref[_CancelMessage] | None = None
     _timers: tuple[TimerHandle, ...] = ()
-    _cancel_called_at: float | None = None
     _outlasts_timeout = OUTLASTS_TIMEOUT
 
     @property
@@ -124,28 +123,17 @@ class Stoppable:
         """Whether the handler has neither returned nor handed its work off."""
         return self.is_running and not (self._backend.has_returned or self.hands_off)
 
-    def request_cancellation(self, *, force: bool = False) -> None:
-        """Ask the handler to stop; with `force` also cancel its coroutine."""
+    def request_cancellation(self, *, force: bool | None = False) -> None:
+        """Ask the handler to stop; with `force` also cancel its coroutine. None does that unless it loses work."""
         self._backend.request_cancel()
         if self.cached is not None:
             self.cached.stop_waiting()
+        if force is None:
+            # Nobody could tell whether an interrupted task has had its effect, and it must not be repeated.
+            runs_once = self._type is not None and self._type.rerun_interrupted is False
+            force = not (runs_once or self._backend.has_returned)
         if force:
             self.stop(Stopped.FORCE)
-
-    def note_cancel_call(self) -> None:
-        """Note when the application has first called `cancel`."""
-        if self._cancel_called_at is None:
-            self._cancel_called_at = self._services.clock.monotonic()
-
-    def _warn_if_cancel_was_missed(self, cancelled_at: float) -> None:
-        """Warn if a coroutine has returned long after a `cancel`, and has never looked for a request."""
-        # A function that has looked before has chosen its last point for giving up.
-        has_looked = self._backend.has_asked or self._backend.has_seen_request
-        if self._type is None or self._type.is_plain or has_looked or self._stop_reasons:
-            return
-        is_late = self._services.clock.monotonic() - cancelled_at > OVERDUE_SECONDS
-        if is_late and isinstance(self.outcome, Completed) and self._backend.has_begun:
-            self._type.notices.warn(IGNORES_CANCEL)
 
     def interrupt(self) -> None:
         """Stop the handler for a hold, unless it has returned or has handed its work off."""
@@ -192,8 +180,8 @@ class Stoppable:
         if self.is_in_thread:
             self._backend.stop_steps()
             return
-        if self._runner is None and self._type is not None and self._type.signature is not None:
-            # A task function that swallows the CancelledError and returns None has given up.
+        if self._runner is None:
+            # A coroutine that swallows the CancelledError has seen the request.
             self._backend.has_seen_request = True
         message = _CancelMessage()
         self._cancellation = weakref.ref(message)

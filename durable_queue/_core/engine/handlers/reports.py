@@ -11,10 +11,6 @@ MESSAGE_LIMIT = 1_000
 """How many characters of a progress message are kept."""
 
 
-MOST_PLAUSIBLE_FRACTION = 2
-"""A higher fraction is probably a percentage or a count. A lower one is an estimate that was a little off."""
-
-
 def check_fraction(value: float) -> float:
     """Return the fraction of a report, clamped to the range from 0 to 1, so that no estimate fails a task.
 

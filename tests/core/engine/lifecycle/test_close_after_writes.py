@@ -21,7 +21,7 @@ KEYS = {
     "key": lambda name: {"key": name},
     "deduplication_key": lambda name: {"deduplication_key": name},
     "replace": lambda name: {"deduplication_key": name, "replace": True},
-    "in_order": lambda name: {"key": name, "group": "outbox", "in_order": True},
+    "in_order": lambda name: {"key": name, "group": "outbox", "in_order": "skip_failed"},
 }
 GIVEN_UP = "the queue is closed before a call of {} has ended, so that call may not be stored"
 

@@ -110,9 +110,9 @@ async def test_a_task_that_has_been_tried_expires_whatever_it_waits_for(make_que
 async def test_a_task_that_waits_for_its_turn_expires_and_the_next_one_starts(make_queue, clock):
     """S8.4, S32.1."""
     queue = make_queue(work=fail, other=succeed)
-    first = await queue.enqueue(Work(), group="g", in_order=True, **LATE)
-    second = await queue.enqueue(Other(), group="g", in_order=True, try_for=MINUTE)
-    third = await queue.enqueue(Other(), group="g", in_order=True)
+    first = await queue.enqueue(Work(), group="g", in_order="skip_failed", **LATE)
+    second = await queue.enqueue(Other(), group="g", in_order="skip_failed", try_for=MINUTE)
+    third = await queue.enqueue(Other(), group="g", in_order="skip_failed")
     await run_all(queue)
 
     await assert_expires_on_time(queue, clock, second, MINUTE)

@@ -107,7 +107,7 @@ async def test_an_unreadable_dependency_keeps_its_dependent_waiting(queue, path)
 
 async def test_the_task_in_order_behind_an_unreadable_record_waits(queue, path):
     """S32.2: until that record is deleted."""
-    damaged, behind = await queue.enqueue_all([Work(1), Work(2)], group="item", in_order=True)
+    damaged, behind = await queue.enqueue_all([Work(1), Work(2)], group="item", in_order="skip_failed")
     break_record(path, damaged)
     await queue.start()
     await queue.wait(await queue.enqueue(Other()))

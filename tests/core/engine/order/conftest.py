@@ -15,7 +15,7 @@ class Outbox:
     def __init__(self, make_queue):
         self.calls, self.failing, self.stalled = [], set(), {}
         self.began = defaultdict(asyncio.Event)
-        self.in_order = True
+        self.in_order = "skip_failed"
 
         @task
         async def send(text: str) -> str:

@@ -9,7 +9,9 @@ from tests.core.engine.common import HOUR, atomic_only, counted_calls, memory_on
 
 
 async def fill(outbox, count, group="item"):
-    return await outbox.queue.enqueue_all(map(outbox.send.bind, "b" * count), group=group, in_order=True)
+    return await outbox.queue.enqueue_all(
+        map(outbox.send.bind, "b" * count), group=group, in_order="skip_failed"
+    )
 
 
 @atomic_only

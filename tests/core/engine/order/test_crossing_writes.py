@@ -15,7 +15,7 @@ async def test_two_enqueues_that_find_an_empty_group_run_one_at_a_time(idle_outb
     outbox, flaky = idle_outbox, FlakyStorage(storage)
     gate, slow = flaky.gate("apply"), outbox.make_queue(storage=flaky)
     adding = asyncio.ensure_future(
-        slow.enqueue(outbox.send.bind("a"), group="item", in_order=True, delay=HOUR)
+        slow.enqueue(outbox.send.bind("a"), group="item", in_order="skip_failed", delay=HOUR)
     )
     await gate.reached()
     other = await outbox.add("b", delay=HOUR)
@@ -37,7 +37,9 @@ async def test_two_enqueues_with_the_same_key_store_it_once(idle_outbox, storage
     outbox, flaky = idle_outbox, FlakyStorage(storage)
 
     def changes(texts):
-        return [outbox.send.bind(text).options(key=text, group="item", in_order=True) for text in texts]
+        return [
+            outbox.send.bind(text).options(key=text, group="item", in_order="skip_failed") for text in texts
+        ]
 
     lookup, slow = flaky.gate("get_matching"), outbox.make_queue(storage=flaky)
     adding = asyncio.ensure_future(slow.enqueue_all(changes(ours)))
@@ -56,7 +58,9 @@ async def test_a_change_that_is_stored_behind_an_ended_one_is_not_forgotten(idle
     outbox, flaky = idle_outbox, FlakyStorage(storage)
     outbox.queue, client = outbox.make_queue(storage=flaky), outbox.make_queue(storage=flaky)
     first, write = await outbox.add("a"), flaky.gate("apply")
-    adding = asyncio.ensure_future(client.enqueue(outbox.send.bind("b"), group="item", in_order=True))
+    adding = asyncio.ensure_future(
+        client.enqueue(outbox.send.bind("b"), group="item", in_order="skip_failed")
+    )
     await write.reached()
     await outbox.queue.cancel(first)
 
@@ -75,7 +79,7 @@ async def test_a_change_that_another_queue_stores_during_the_start_is_not_forgot
     search = flaky.gate("get_groups", after_commit=True)
     starting = asyncio.ensure_future(consumer.start())
     await search.reached()
-    await client.enqueue(outbox.send.bind("a"), group="item", in_order=True)
+    await client.enqueue(outbox.send.bind("a"), group="item", in_order="skip_failed")
 
     search.release()
     await starting

@@ -33,7 +33,7 @@ async def test_later_changes_wait_with_the_first(idle_outbox, clock, cause):
     other = await queue.enqueue(outbox.send.bind(""), delay=HOUR)
     options = {"delay": {"delay": HOUR}, "hold": {}, "dependency": {"depends_on": [other]}}[cause]
     first = await outbox.add("a", **options)
-    await queue.enqueue_all(map(outbox.send.bind, "bc"), group="item", in_order=True)
+    await queue.enqueue_all(map(outbox.send.bind, "bc"), group="item", in_order="skip_failed")
     if cause == "hold":
         await queue.hold(first)
     await queue.start()
@@ -53,7 +53,7 @@ async def test_the_end_of_a_change_in_the_middle_lets_none_overtake(outbox, cloc
         await outbox.queue.cancel(other)
     await outbox.add("a", delay=2 * HOUR)
     calls = [outbox.send.bind("b").options(depends_on=[other], expires_in=HOUR), outbox.send.bind("c")]
-    middle, _ = await outbox.queue.enqueue_all(calls, group="item", in_order=True)
+    middle, _ = await outbox.queue.enqueue_all(calls, group="item", in_order="skip_failed")
     if end != "expiry":
         await outbox.queue.cancel(middle if end == "cancel" else other)
     clock.advance(HOUR)
@@ -67,7 +67,7 @@ async def test_the_end_of_a_change_in_the_middle_lets_none_overtake(outbox, cloc
 async def test_a_failure_ends_a_chain_but_not_the_order(outbox):
     """S32.2."""
     outbox.failing = {"a"}
-    await outbox.queue.enqueue_chain(map(outbox.send.bind, "ab"), group="item", in_order=True)
+    await outbox.queue.enqueue_chain(map(outbox.send.bind, "ab"), group="item", in_order="skip_failed")
     await outbox.add("c")
 
     assert await outbox.sent() == "ac"
@@ -102,7 +102,7 @@ async def test_new_members_get_the_time_of_a_clock_that_was_ahead(idle_outbox, c
     """S32.1: until no member with that time is stored."""
     outbox, queue, future = idle_outbox, idle_outbox.queue, FAKE_START + HOUR
     ahead = outbox.make_queue(clock=FakeQueueClock(future))
-    await queue.cancel(await ahead.enqueue(outbox.send.bind("a"), group="item", in_order=True))
+    await queue.cancel(await ahead.enqueue(outbox.send.bind("a"), group="item", in_order="skip_failed"))
 
     assert (await queue.get_task(await outbox.add("b"))).created_at == future
     clock.advance(MINUTE)
@@ -152,11 +152,11 @@ async def test_a_spawned_change_joins_the_end(outbox):
         seen.append(
             (context.deduplication_key, context.record.deduplication_key, await context.dependencies())
         )
-        context.spawn(outbox.send.bind(text), group="item", in_order=True)
+        context.spawn(outbox.send.bind(text), group="item", in_order="skip_failed")
 
     outbox.queue.register(follow_up)
     calls = [outbox.send.bind("a"), follow_up.bind("c"), outbox.send.bind("b")]
-    await outbox.queue.enqueue_all(calls, group="item", in_order=True)
+    await outbox.queue.enqueue_all(calls, group="item", in_order="skip_failed")
     assert await outbox.sent() == "abc"
     await outbox.add(follow_up.bind("d"))
 

@@ -6,7 +6,7 @@ from durable_queue import TaskContext, task
 from durable_queue._core.storage.ordering import front_key
 from tests.core.engine.common import HOUR, memory_only
 
-ORDERED = {"group": "item", "in_order": True}
+ORDERED = {"group": "item", "in_order": "skip_failed"}
 
 MISTAKES = {
     "needs a group": lambda box: box.add("a", group=None),
@@ -45,7 +45,7 @@ async def test_a_handler_fails_if_it_orders_a_child_or_names_no_group(outbox, wo
     async def wrong() -> str:
         if "child" in words:
             return outbox.send.bind("a").options(**ORDERED).output
-        TaskContext.current().spawn(outbox.send.bind("a"), in_order=True)
+        TaskContext.current().spawn(outbox.send.bind("a"), in_order="skip_failed")
         return ""
 
     outbox.queue.register(wrong)
@@ -79,4 +79,4 @@ async def test_a_cached_effect_gets_a_warning(outbox, function, caplog):
 
     await outbox.run(*map(function.bind, "aba"))
 
-    assert caplog.text.count("is cached and is enqueued with in_order=True") == 1
+    assert caplog.text.count("is cached and is enqueued with in_order="skip_failed"") == 1

@@ -211,10 +211,10 @@ async def test_cancel_group_starts_no_waiting_task_and_ends_the_stop(outbox):
 async def test_only_a_strict_failure_stops_and_only_strict_tasks(outbox, clock):
     """S32.10."""
     outbox.failing = set("ad")
-    plain_failure = await outbox.add("a", in_order=True)
+    plain_failure = await outbox.add("a", in_order="skip_failed")
     await outbox.add("expires", delay=2 * HOUR, expires_in=3 * HOUR)
     await outbox.queue.cancel(await outbox.add("cancelled"))
-    for text, in_order in zip("bcdefg", ["strict", True, "strict", True, "strict", True], strict=True):
+    for text, in_order in zip("bcdefg", [True, "skip_failed"] * 3, strict=True):
         await outbox.add(text, in_order=in_order)
     await outbox.add("x", group="other", delay=2 * HOUR)
     await outbox.queue.drain()
@@ -230,7 +230,7 @@ async def test_only_a_strict_failure_stops_and_only_strict_tasks(outbox, clock):
 async def test_a_failure_that_was_passed_still_stops_and_can_only_be_given_up(outbox):
     """S32.10, S32.13."""
     [failed] = await outbox.run("a", failing="a")
-    await outbox.add("b", in_order=True)
+    await outbox.add("b", in_order="skip_failed")
     stopped = await outbox.add("c")
     assert await outbox.sent() == "ab"
 
@@ -426,8 +426,8 @@ async def test_a_stop_is_found_behind_many_other_failures(outbox):
     """S32.10."""
     await outbox.run("a", "b", failing="b")
     outbox.failing = {"x"}
-    await outbox.queue.enqueue_all(map(outbox.send.bind, "x" * 50), group="item", in_order=True)
-    await outbox.add("y", in_order=True)
+    await outbox.queue.enqueue_all(map(outbox.send.bind, "x" * 50), group="item", in_order="skip_failed")
+    await outbox.add("y", in_order="skip_failed")
 
     await outbox.add("c")
 

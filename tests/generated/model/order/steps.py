@@ -167,7 +167,7 @@ class Chooser:
         return tuple(self._member(may_have_key=verb != "enqueue_chain") for _ in range(sizes.get(verb, 0)))
 
     def _member(self, *, may_have_key: bool) -> New:
-        options = {"group": self._one(*GROUPS), **self._some(0.85, in_order=True)}
+        options = {"group": self._one(*GROUPS), **self._some(0.85, in_order="skip_failed")}
         if self._orders and "in_order" in options:
             options["in_order"] = self._one(*self._orders)
         options |= self._some(

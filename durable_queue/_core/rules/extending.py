@@ -1,0 +1,73 @@
+"""Gives the holder of a deduplication key the later time limits of a call that it stands for (S2.23).
+
+Otherwise the holder could expire while the dropped call was still in time.
+
+Only the consumer may change the holder. Any other queue stores a *reserve*: the call as a successor, with a mark. When
+the consumer evaluates the reserve, it extends the holder and deletes the reserve. If the holder has expired by then,
+the reserve runs in its place.
+"""
+
+from datetime import datetime
+
+from durable_queue._core.model.states import DeadReason
+from durable_queue._core.model.tasks import StoredTask, TaskStatus
+from durable_queue._core.rules.failures import reason_of
+from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.transitions import changed
+from durable_queue._core.rules.trees import walk
+from durable_queue._core.storage.ordering import is_expired
+
+
+def has_later_limit(call: StoredTask, holder: StoredTask) -> bool:
+    """Whether a holder could expire at a time at which a call could still start."""
+    # Once a task has had an attempt, only `try_until` ends it.
+    may_miss_start = holder.attempts == 0 and _is_later(call.expires_at, holder.expires_at)
+    return may_miss_start or _is_later(call.try_until, holder.try_until)
+
+
+def _is_later(limit: datetime | None, than: datetime | None) -> bool:
+    return than is not None and (limit is None or limit > than)
+
+
+async def extend(tx: Transaction, holder: StoredTask, call: StoredTask) -> StoredTask:
+    """Give an active task the limits of a call where those are later, and return its record."""
+    old = holder.try_until
+    new = call.try_until if _is_later(call.try_until, old) else old
+    if new != old:
+        async for child in walk(tx, [holder], lambda one: one.is_owned and not one.status.is_terminal):
+            # Its own limit may be an earlier one.
+            if child.try_until == old:
+                tx.put(_with_limits(child, new, new if child.expires_at == old else child.expires_at))
+    expires_at = call.expires_at if _is_later(call.expires_at, holder.expires_at) else holder.expires_at
+    return tx.put(_with_limits(holder, new, expires_at))
+
+
+def _with_limits(task: StoredTask, try_until: datetime | None, expires_at: datetime | None) -> StoredTask:
+    due = task.next_attempt_at
+    if task.status is TaskStatus.RETRY_SCHEDULED and due and task.try_until and try_until != task.try_until:
+        # The call would have had its first attempt when this task expired, so it must not wait any longer than that.
+        due = min(due, task.try_until)
+    return changed(task, try_until=try_until, expires_at=expires_at, next_attempt_at=due)
+
+
+async def resolve_reserve(tx: Transaction, reserve: StoredTask) -> None:
+    """Delete a reserve and its inputs, after extending its holder. If it has to run, make it an ordinary task."""
+    others = (await tx.get_many(reserve.depends_on)).values()
+    holder = next(
+        (one for one in reversed(others) if one.deduplication_key == reserve.deduplication_key), None
+    )
+    inputs = [one async for one in walk(tx, [reserve])]
+    ids = {reserve.id, *(one.id for one in inputs)}
+    if (
+        holder is None
+        or is_expired(holder, tx.now)
+        or reason_of(holder) is DeadReason.EXPIRED
+        or any(one.status is not TaskStatus.WAITING for one in inputs)
+        or any(one.id not in ids for one in await tx.waiting_dependents(ids))
+    ):
+        tx.put(changed(reserve, is_reserve=False))
+        return
+    if not holder.status.is_terminal and has_later_limit(reserve, holder):
+        await extend(tx, holder, reserve)
+    for task_id in sorted(ids):
+        tx.remove(task_id)

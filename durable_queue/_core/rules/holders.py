@@ -1,0 +1,155 @@
+"""What becomes of the drafts of one enqueue that have a key of either kind (S2.3, S2.10, S22.6)."""
+
+from collections.abc import Iterable, Mapping
+from functools import partial
+
+from durable_queue._core.model.tasks import StoredTask, TaskStatus
+from durable_queue._core.rules.dependencies import DependencyState, state_of
+from durable_queue._core.rules.drafts import Draft
+from durable_queue._core.rules.keys import Access, as_successor, find_holders, will_do_the_work
+from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.transitions import changed, was_claimed
+from durable_queue._core.storage.ordering import is_expired
+lazy from durable_queue._core.rules.extending import extend, has_later_limit
+lazy from durable_queue._core.rules.takeover import CancelledKeysError, gives_way, in_place_of
+
+MOST_PREDECESSORS = 16
+"""Behind how many holders of its key a successor is put. The nearest may be cancelled while the others go on."""
+
+_NOT_STORED = frozenset({None})
+_MAY_BE_CANCELLED = (TaskStatus.CANCELLED, TaskStatus.RUNNING)
+
+
+class Holders:
+    """Who holds the keys of the drafts of one call.
+
+    Args:
+        tx: where the holders are read.
+        access: what to do about a stored task that has to change.
+        spawner: the task whose handler has made the drafts.
+        keyed: the states of the ids that the drafts have from their `key`.
+
+    Attributes:
+        states: those of the tasks that hold deduplication keys, or that a new task with `in_order` is put behind.
+        cancelled: the stored tasks whose `key` a draft takes over, by id.
+    """
+
+    def __init__(
+        self,
+        tx: Transaction,
+        access: Access,
+        spawner: StoredTask | None,
+        keyed: Mapping[str, DependencyState],
+    ) -> None:
+        self.states: dict[str, DependencyState] = {}
+        self.cancelled: dict[str, StoredTask] = {}
+        self._tx, self._access, self._spawner, self._keyed = tx, access, spawner, dict(keyed)
+        self._taken_ids: set[str] = set()
+        self._new_by_key: dict[str, list[StoredTask]] = {}
+        self._stand_ins: dict[str, StoredTask] = {}
+        self._extensions: list[tuple[str, StoredTask]] = []
+
+    async def take(
+        self, draft: Draft, record: StoredTask, id_of: Mapping[str, str]
+    ) -> tuple[str, StoredTask | None]:
+        """Return the id of the task that does the work of a draft, and the record to store for it, if any.
+
+        Args:
+            draft: one with a key.
+            record: its record.
+            id_of: the ids of the earlier drafts by name, among them its dependencies.
+        """
+        key = record.deduplication_key
+        if key is None:
+            return record.id, await self._take_id(draft, record)
+        is_same_work = partial(_is_same_work, draft, id_of)
+        new = self._new_by_key.setdefault(key, [])
+        if holder := next(filter(is_same_work, reversed(new)), None):
+            self._stand_ins[record.id] = holder
+            return holder.id, None
+
+        def suffices(first: StoredTask) -> bool:
+            is_untouched = not (was_claimed(first) or first.takes_outputs or first.attempts_reset)
+            return is_untouched and is_same_work(first) and not is_expired(first, self._tx.now)
+
+        stored = await find_holders(self._tx, key, self._access, suffices=suffices)
+        holder = next(filter(is_same_work, reversed(stored)), None)
+        if holder and await will_do_the_work(
+            self._tx, holder, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
+        ):
+            self.states[holder.id], self._stand_ins[record.id] = state_of(holder.id, holder), holder
+            return holder.id, self._pass_limits_on(record, holder)
+        self.states |= {one.id: state_of(one.id, one) for one in stored[-MOST_PREDECESSORS:]}
+        # An input may be one of the new holder's own.
+        before = stored if draft.is_input else stored + new
+        if before:
+            record = as_successor(self._tx, record, [one.id for one in before[-MOST_PREDECESSORS:]])
+        new.append(record)
+        return record.id, record
+
+    async def _take_id(self, draft: Draft, record: StoredTask) -> StoredTask | None:
+        """Return the record to store for a draft with a `key`, or None if another task keeps that key."""
+        if record.id in self._taken_ids:
+            return None
+        self._taken_ids.add(record.id)
+        state = self._keyed[record.id]
+        if state.status is None and state.is_readable:
+            expect_unused(self._tx, [record.id])
+            return record
+        # The state has only the status, which rules out most tasks without another read.
+        stored = await self._tx.get(record.id) if state.status in _MAY_BE_CANCELLED else None
+        if stored is None or not gives_way(stored, record, call_takes_outputs=bool(draft.outputs)):
+            return None
+        self.cancelled[record.id] = stored
+        del self._keyed[record.id]
+        return in_place_of(stored, record)
+
+    def _pass_limits_on(self, record: StoredTask, holder: StoredTask) -> StoredTask | None:
+        """Have the holder get the later limits of a dropped record. Return a reserve if the consumer has to do that."""
+        has_limit = holder.try_until is not None or holder.expires_at is not None
+        if not (has_limit and has_later_limit(record, holder)):
+            return None
+        if self._access.may_change():
+            self._extensions.append((holder.id, record))
+            return None
+        return changed(as_successor(self._tx, record, [holder.id]), is_reserve=True)
+
+    async def change_stored_tasks(self) -> None:
+        """Make the changes that `take` has decided on, before the new records are put.
+
+        Raises:
+            NeedsLockError: see `Access`.
+            CancelledKeysError: a draft takes over a key, and this transaction may only insert.
+        """
+        tx = self._tx
+        if self.cancelled:
+            if not self._access.may_change():
+                raise CancelledKeysError(self.cancelled)
+            tx.taken_over = tx.taken_over.union(self.cancelled.keys() - tx.new)
+        for holder_id, record in self._extensions:
+            await extend(tx, await tx.require(holder_id), record)
+
+    def stand_in_for(self, record: StoredTask) -> StoredTask | None:
+        """Return the task for which `take` has dropped a record with a deduplication key, or None."""
+        return self._stand_ins.get(record.id)
+
+    def set_aside(self, ids: Iterable[str]) -> dict[str, DependencyState]:
+        """Return the states of the stored tasks among these ids that a new user has to revive."""
+        states = {**self._keyed, **self.states}
+        return {id_: states[id_] for id_ in ids if id_ in states and states[id_].is_set_aside}
+
+
+def _is_same_work(draft: Draft, id_of: Mapping[str, str], holder: StoredTask) -> bool:
+    """Whether a holder has the function of a draft, and waits for all that the draft does, apart from its inputs."""
+    if holder.type != draft.record.type:
+        return False
+    wanted = {id_of.get(one, one) for one in set(draft.record.depends_on).difference(draft.outputs)}
+    # A holder from the same call still has names in the place of ids.
+    return not wanted or wanted.issubset(id_of.get(one, one) for one in holder.depends_on)
+
+
+def expect_unused(tx: Transaction, ids: Iterable[str]) -> None:
+    """Make the write fail if another process stores one of these ids first."""
+    for task_id in ids:
+        if task_id not in tx.records:
+            tx.reads.expect_status(task_id, _NOT_STORED)

@@ -1,0 +1,82 @@
+"""Lets a call with other arguments take over the `key` of a cancelled task (S22.6).
+
+An equal call respects the cancel, because a program that starts again must not undo it. A call with other arguments is
+new work. It gets the id of the cancelled task, since a key fixes the id. So it replaces a stored record, which only the
+consumer may do. Any other queue first asks the consumer to delete that record.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from hashlib import blake2b
+
+from durable_queue._core.errors import TaskStateError
+from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, to_micros
+from durable_queue._core.model.templates import renamed
+from durable_queue._core.rules.drafts import Draft
+from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.transitions import changed
+from durable_queue._core.rules.trees import is_stopping
+from durable_queue._core.util.json_text import Unordered
+
+
+class CancelledKeysError(TaskStateError):
+    """An enqueue that may only insert would have to replace the cancelled `tasks`, which are given by id."""
+
+    def __init__(self, tasks: dict[str, StoredTask]) -> None:
+        super().__init__(
+            f"the cancelled task {next(iter(tasks))!r} has the key of this call, and other arguments. Only a queue can "
+            "replace that task, so nothing was enqueued; delete the task first, or give the call another key"
+        )
+        self.tasks = tasks
+
+
+def gives_way(stored: StoredTask, call: StoredTask, *, call_takes_outputs: bool) -> bool:
+    """Whether a call is to replace the stored task that has its key.
+
+    Raises:
+        TaskStateError: it is, but the handler of that task still runs.
+    """
+    # A task that is only stopping with its owner is resumed for the new call.
+    is_ending = is_stopping(stored) and not stored.cancelled_with_parent
+    if stored.is_encrypted or not (is_ending or stored.status is TaskStatus.CANCELLED):
+        return False
+    if _arguments(stored.payload_text, stored.takes_outputs) == _arguments(
+        call.payload_text, call_takes_outputs
+    ):
+        return False
+    if is_ending:
+        raise TaskStateError(
+            f"task {stored.id!r} has the key of this call, and is cancelled but still running, so nothing was "
+            "enqueued; wait for that task, and then enqueue the call again"
+        )
+    return True
+
+
+def _arguments(payload_text: str, takes_outputs: bool) -> Unordered:
+    # An output is stored as an id, which differs each time.
+    return Unordered(renamed(payload_text, defaultdict(str)) if takes_outputs else payload_text)
+
+
+def in_place_of(cancelled: StoredTask, call: StoredTask) -> StoredTask:
+    """Return the record of a call with another default idempotency key. A service may have seen the old one."""
+    seed = f"{effect_key(cancelled)} {to_micros(cancelled.created_at)} {cancelled.sequence}"
+    return changed(
+        call, idempotency_key=call.idempotency_key or blake2b(seed.encode(), digest_size=16).hexdigest()
+    )
+
+
+def with_new_idempotency_keys(drafts: Sequence[Draft], cancelled: Mapping[str, StoredTask]) -> list[Draft]:
+    """Apply `in_place_of` to those of some drafts that have the ids of cancelled tasks."""
+    return [
+        draft._replace(record=in_place_of(old, draft.record))
+        if (old := cancelled.get(draft.record.id))
+        else draft
+        for draft in drafts
+    ]
+
+
+async def free_keys(tx: Transaction, ids: Collection[str]) -> None:
+    """Delete those of some tasks that are still cancelled, for a queue that is about to take over their keys."""
+    for task in (await tx.get_many(ids)).values():
+        if task.status is TaskStatus.CANCELLED:
+            tx.remove(task.id)
