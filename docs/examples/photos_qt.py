@@ -77,7 +77,7 @@ class Window(QtWidgets.QWidget):
         self.follow(self.queue.enqueue(call, name="Album", group=key, deduplication_key=key))
 
     def cancel(self) -> None:
-        cancelling = self.helper.submit(self.queue.cancel, self.job, force=True)
+        cancelling = self.helper.submit(self.queue.cancel, self.job)
         cancelling.add_done_callback(lambda future: future.result())  # logs errors
 
     def follow(self, job: str) -> None:

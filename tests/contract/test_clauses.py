@@ -55,6 +55,8 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "reachedFront",
             "hasOrderedOwner",
             "tryUntil",
+            "isReserve",
+            "graphDigest",
         ),
     }
 
@@ -93,6 +95,8 @@ def test_the_full_record_has_no_default():
         "has_ordered_owner",
         "is_strict",
         "try_until",
+        "is_reserve",
+        "graph_digest",
     ]
 
 

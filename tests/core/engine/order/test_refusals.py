@@ -79,4 +79,4 @@ async def test_a_cached_effect_gets_a_warning(outbox, function, caplog):
 
     await outbox.run(*map(function.bind, "aba"))
 
-    assert caplog.text.count("is cached and is enqueued with in_order="skip_failed"") == 1
+    assert caplog.text.count("is cached and is enqueued with in_order=True") == 1
