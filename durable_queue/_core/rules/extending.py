@@ -15,7 +15,7 @@ from durable_queue._core.rules.failures import reason_of
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
 from durable_queue._core.rules.trees import walk
-from durable_queue._core.storage.ordering import is_expired
+from durable_queue._core.storage.ordering import is_expired, order_key
 
 
 def has_later_limit(call: StoredTask, holder: StoredTask) -> bool:
@@ -50,24 +50,48 @@ def _with_limits(task: StoredTask, try_until: datetime | None, expires_at: datet
     return changed(task, try_until=try_until, expires_at=expires_at, next_attempt_at=due)
 
 
-async def resolve_reserve(tx: Transaction, reserve: StoredTask) -> None:
-    """Delete a reserve and its inputs, after extending its holder. If it has to run, make it an ordinary task."""
-    others = (await tx.get_many(reserve.depends_on)).values()
-    holder = next(
-        (one for one in reversed(others) if one.deduplication_key == reserve.deduplication_key), None
-    )
-    inputs = [one async for one in walk(tx, [reserve])]
-    ids = {reserve.id, *(one.id for one in inputs)}
-    if (
-        holder is None
-        or is_expired(holder, tx.now)
-        or reason_of(holder) is DeadReason.EXPIRED
-        or any(one.status is not TaskStatus.WAITING for one in inputs)
-        or any(one.id not in ids for one in await tx.waiting_dependents(ids))
-    ):
-        tx.put(changed(reserve, is_reserve=False))
+async def resolve_reserve(tx: Transaction, marked: StoredTask) -> None:
+    """Delete a reserve and its inputs, after extending its holder. If it has to run, make them ordinary tasks.
+
+    Args:
+        tx: takes the changes.
+        marked: the reserve, or one of its inputs, which have the mark too so that they do not start first.
+    """
+    reserve = marked
+    while reserve.deduplication_key is None:
+        takers = [one for one in await tx.waiting_dependents([reserve.id]) if one.is_reserve]
+        if not takers:
+            break
+        reserve = takers[0]
+    tasks = [reserve, *[one async for one in walk(tx, [reserve])]]
+    ids = {one.id for one in tasks}
+    holder = await _holder_for(tx, reserve)
+    if holder is None or any(one.id not in ids for one in await tx.waiting_dependents(ids)):
+        for task in tasks:
+            tx.put(changed(task, is_reserve=False))
         return
     if not holder.status.is_terminal and has_later_limit(reserve, holder):
         await extend(tx, holder, reserve)
-    for task_id in sorted(ids):
-        tx.remove(task_id)
+    for task in tasks:
+        tx.remove(task.id)
+
+
+async def _holder_for(tx: Transaction, reserve: StoredTask) -> StoredTask | None:
+    """Return the task that does the work of a reserve, or has tried to; None if that one has expired."""
+    if (key := reserve.deduplication_key) is None:
+        return None
+    candidates = [
+        one for one in (await tx.get_many(reserve.depends_on)).values() if one.deduplication_key == key
+    ][-1:]
+    # An earlier reserve of the same holder may have taken its place.
+    siblings = await tx.waiting_dependents([one.id for one in candidates])
+    candidates += [
+        one
+        for one in sorted(siblings, key=order_key)
+        if (one.deduplication_key, one.type, one.is_reserve) == (key, reserve.type, False)
+        and set(one.depends_on).issuperset(set(reserve.depends_on) - reserve.output_ids)
+    ]
+    return next(
+        (one for one in candidates if not (is_expired(one, tx.now) or reason_of(one) is DeadReason.EXPIRED)),
+        None,
+    )

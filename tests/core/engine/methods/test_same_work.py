@@ -1,0 +1,227 @@
+"""A deduplication key drops a call only if its holder can stand for it (S2.3, S2.10, S2.11, S2.23)."""
+
+import math
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from durable_queue import ManualGate, TaskGraph, task
+from durable_queue.testing import advance
+from durable_queue_sqlite import SqliteEnqueuer
+from tests.core.engine.common import HOUR, MINUTE, SECOND, atomic_only, run_all, tries
+from tests.core.engine.handlers import Failing
+from tests.core.engine.two_programs import POLL
+from tests.helpers.support import Other, Work
+
+
+@pytest.fixture
+def ran():
+    return []
+
+
+@pytest.fixture
+def note(ran):
+    async def handler(task, context):
+        ran.append(task)
+
+    return handler
+
+
+@pytest.fixture
+def queue(make_queue, note):
+    return make_queue(work=note, other=note, max_concurrent_tasks=4)
+
+
+async def test_a_call_of_another_function_follows_the_holder_and_equal_ones_do_not_pile_up(queue, ran):
+    ids = [await queue.enqueue(call, deduplication_key="7") for call in [Work(), Other()] * 3]
+
+    assert ids == ids[:2] * 3
+    assert (await queue.get_task(ids[1])).depends_on == (ids[0],)
+    await run_all(queue)
+    assert ran == [Work(), Other()]
+
+
+async def test_a_call_with_a_further_dependency_runs_after_it(queue, clock, ran):
+    reports = []
+    for n in 1, 2:
+        loaded = await queue.enqueue(Other(n), delay=n * HOUR)
+        reports += [await queue.enqueue(Work(), depends_on=[loaded], deduplication_key="k") for _ in range(2)]
+
+    assert reports[0] == reports[1] != reports[2] == reports[3]
+    assert await queue.enqueue(Work(), deduplication_key="k") in reports
+    await queue.start()
+    await advance(queue, clock, 2 * HOUR)
+    assert ran == [Other(1), Work(), Other(2), Work()]
+
+
+async def test_a_successor_still_waits_if_the_holder_before_it_is_cancelled(queue):
+    first = await queue.enqueue(Work(), deduplication_key="k", delay=HOUR)
+    second = await queue.enqueue(Other(), deduplication_key="k")
+    third = await queue.enqueue(Other(), deduplication_key="k", depends_on=[await queue.enqueue(Work(5))])
+
+    await queue.cancel(second)
+
+    await run_all(queue)
+    assert (await queue.get_task(third)).status == "waiting"
+    assert await queue.enqueue(Work(), deduplication_key="k") == first
+
+
+@pytest.mark.parametrize("is_reversed", [False, True])
+async def test_a_double_click_on_a_graph_runs_once(queue, ran, is_reversed):
+    nodes = [(Other(), "prepare", []), (Work(), "publish", ["prepare"])]
+    graph = TaskGraph()
+    for call, name, depends_on in reversed(nodes) if is_reversed else nodes:
+        graph.add(call, name=name, depends_on=depends_on, deduplication_key=name)
+
+    assert await queue.enqueue_graph(graph) == await queue.enqueue_graph(graph)
+
+    await run_all(queue)
+    assert ran == [Other(), Work()]
+
+
+async def test_two_functions_with_one_key_in_one_call_both_run(queue, ran):
+    graph = TaskGraph()
+    for call in Work(), Other(), Work():
+        graph.add(call, deduplication_key="k")
+
+    await queue.enqueue_graph(graph)
+
+    await run_all(queue)
+    assert ran == [Work(), Other()]
+
+
+@task
+async def double(n: int) -> int:
+    return 2 * n
+
+
+async def test_the_inputs_of_a_call_do_not_count(make_queue):
+    queue = make_queue(tasks=[double])
+
+    ids = {await queue.enqueue(double.bind(double.bind(1).output), deduplication_key="k") for _ in range(2)}
+
+    assert (len(ids), len(await queue.get_tasks())) == (1, 2)
+
+
+# A later limit of time
+
+LIMITS = [{"try_for": 10 * MINUTE}, {"expires_in": 10 * MINUTE}]
+
+
+def offline(queue, handler):
+    """Register `Work` behind a closed gate, and return the gate."""
+    queue.add_gate("server", gate := ManualGate(is_open=False))
+    queue.register(Work, handler, requires={"server"})
+    return gate
+
+
+@pytest.mark.parametrize("limit", LIMITS)
+@pytest.mark.parametrize("has_limit", [False, True])
+async def test_the_holder_gets_the_later_limit_and_runs_once(make_queue, clock, note, ran, limit, has_limit):
+    queue = make_queue()
+    gate = offline(queue, note)
+    await queue.start()
+    first = await queue.enqueue(Work(), deduplication_key="k", **limit)
+    await advance(queue, clock, 9 * MINUTE)
+
+    assert await queue.enqueue(Work(), deduplication_key="k", **(limit if has_limit else {})) == first
+
+    await advance(queue, clock, 5 * MINUTE)
+    gate.open()
+    await advance(queue, clock, HOUR)
+    assert ran == [Work()]
+
+
+@atomic_only
+async def test_the_extended_holder_expires_at_the_latest_limit(make_queue, clock, note):
+    queue = make_queue()
+    offline(queue, note)
+    await queue.start()
+    for minutes in 10, 30, 20:
+        first = await queue.enqueue(Work(), deduplication_key="k", try_for=minutes * MINUTE)
+
+    await advance(queue, clock, 30 * MINUTE - SECOND)
+    assert (await queue.get_task(first)).status == "pending"
+    await advance(queue, clock, SECOND)
+    assert (await queue.get_task(first)).status == "cancelled"
+
+
+@atomic_only
+async def test_a_retry_that_was_due_too_late_comes_at_the_old_limit(make_queue, clock):
+    queue = make_queue(other=(handler := Failing(1)))
+    await queue.start()
+    options = {"deduplication_key": "k", "retry_policy": tries(math.inf, HOUR), "try_for": 10 * MINUTE}
+    first = await queue.enqueue(Other(), **options)
+    await advance(queue, clock, 9 * MINUTE)
+
+    assert await queue.enqueue(Other(), **options) == first
+
+    await advance(queue, clock, MINUTE)
+    assert ((await queue.get_task(first)).status, handler.starts) == ("completed", 2)
+
+
+@atomic_only
+async def test_the_children_of_the_holder_get_the_limit_too(make_queue, clock):
+    @task
+    async def parent() -> int:
+        return double.bind(1).options(delay=15 * MINUTE).output
+
+    queue = make_queue(tasks=[parent, double])
+    await queue.start()
+    first = await queue.enqueue(parent.bind(), deduplication_key="k", try_for=10 * MINUTE)
+    await advance(queue, clock, 9 * MINUTE)
+
+    await queue.enqueue(parent.bind(), deduplication_key="k", try_for=10 * MINUTE)
+
+    await advance(queue, clock, 6 * MINUTE)
+    assert await queue.result(first) == 2
+
+
+async def test_a_queue_beside_the_consumer_extends_the_holder_and_leaves_no_task(programs, clock, note, ran):
+    consumer, other = await programs.open(), await programs.open()
+    gate = offline(consumer, note)
+    other.register(Work)
+    await consumer.start()
+    first = await other.enqueue(Work(), deduplication_key="k", try_for=10 * SECOND)
+    await advance(consumer, clock, 5 * SECOND)
+
+    for seconds in 10, 20:
+        assert await other.enqueue(Work(), deduplication_key="k", try_for=seconds * SECOND) == first
+
+    await advance(consumer, clock, POLL)
+    await advance(consumer, clock, 15 * SECOND)
+    assert [one.id for one in await consumer.get_tasks()] == [first]
+    gate.open()
+    await advance(consumer, clock, SECOND)
+    assert ran == [Work()]
+
+
+@pytest.mark.parametrize(("minutes", "statuses"), [(5, ["completed"]), (15, ["cancelled", "completed"])])
+async def test_the_reserve_of_an_enqueuer_runs_only_if_the_holder_has_expired(
+    programs, clock, note, ran, minutes, statuses
+):
+    queue = await programs.open()
+    queue.register(Work, note)
+    with closing(sqlite3.connect(programs.path)) as db, db:
+        enqueue = SqliteEnqueuer(db, queue).enqueue
+        ids = {enqueue(Work(), deduplication_key="k", try_for=limit * MINUTE) for limit in (10, 20, 30)}
+    clock.advance(minutes * MINUTE)
+
+    await run_all(queue)
+
+    assert (len(ids), ran) == (1, [Work()])
+    assert [one.status for one in await queue.get_tasks()] == statuses
+
+
+async def test_a_reserve_goes_with_its_inputs(programs):
+    queue = await programs.open(tasks=[double])
+    with closing(sqlite3.connect(programs.path)) as db, db:
+        for limit in MINUTE, HOUR:
+            call = double.bind(double.bind(1).output)
+            first = SqliteEnqueuer(db, queue).enqueue(call, deduplication_key="k", try_for=limit)
+
+    await run_all(queue)
+
+    assert await queue.result(first) == 4
+    assert len(await queue.get_tasks()) == 2
