@@ -18,6 +18,7 @@ from durable_queue.storage import (
     ForgetSteps,
     ForwardingStorage,
     KeysInUse,
+    QueueStorage,
     SaveEntry,
     StorageListener,
     indexed_key,
@@ -135,6 +136,8 @@ class HasStepsWithoutTheStart(ForwardingStorage):
         if name in ("save", "update"):
             args = [attrs.evolve(args[0], started_at=None)]
         return await method(*args, **options)
+
+    apply = QueueStorage.apply
 
 
 @fails("test_a_step_may_have_any_name")

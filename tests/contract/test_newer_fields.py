@@ -3,13 +3,23 @@
 import copy
 import json
 from datetime import UTC, timedelta, timezone
+from operator import attrgetter
 
 import attrs
 import pytest
 
 from contract_tests import MatchingArea, QueueStorageContract, make_task
 from contract_tests._base import T0
-from durable_queue import Capability, MemoryQueueStorage, Save, ScheduleRule, StoredTask, TaskFailure
+from contract_tests._methods.records import _OPTIONAL_FIELDS
+from durable_queue import (
+    Capability,
+    MemoryQueueStorage,
+    QueueStorage,
+    ScheduleRule,
+    StoredTask,
+    TaskFailure,
+    Update,
+)
 
 PARKED = TaskFailure(error="", error_type="TaskParkedError", failed_at=T0)
 HOURLY = ScheduleRule(name="hourly", every=timedelta(hours=1))
@@ -52,12 +62,7 @@ class DropsAlways(DropsInUpdates):
         await super().save(attrs.evolve(task, started_at=None, name=None))
 
     async def apply(self, changes):
-        await super().apply(
-            [
-                Save(attrs.evolve(change.task, name=None)) if isinstance(change, Save) else change
-                for change in changes
-            ]
-        )
+        await QueueStorage.apply(self, changes)
 
 
 @pytest.mark.parametrize(
@@ -81,7 +86,7 @@ def rewriting(change, *, in_saves):
             await super().update(change(task))
 
         async def apply(self, changes):
-            await super().apply([Save(change(one.task)) if isinstance(one, Save) else one for one in changes])
+            await QueueStorage.apply(self, changes)
 
     return Rewriting
 
@@ -93,6 +98,54 @@ async def test_an_adapter_may_drop_the_facts_of_a_call_but_not_in_part(in_saves,
 
     with pytest.raises(outcome):
         await QueueStorageContract().test_the_facts_of_a_call_come_back(rewriting(drop, in_saves=in_saves))
+
+
+TEST_OF = {
+    **dict.fromkeys(_OPTIONAL_FIELDS, "test_an_optional_field_comes_back"),
+    "started_at": "test_the_start_of_an_attempt_comes_back",
+    "name": "test_a_name_comes_back",
+    "call_form": "test_the_facts_of_a_call_come_back",
+    "payload_facts": "test_the_facts_of_a_call_come_back",
+    "result_facts": "test_the_facts_of_a_call_come_back",
+    **dict.fromkeys(["is_input", "turn", "held_spawns"], "test_the_facts_of_a_tree_come_back"),
+    **dict.fromkeys(["key", "parent_id"], "test_relations_come_back"),
+    "reached_front": "test_the_fields_of_the_order_come_back",
+}
+ONLY_SET_AND_CLEARED = {"attempts_reset", "is_replacing", "is_input", "reached_front", "key", "parent_id"}
+MISTAKES = {
+    "never sets": lambda old, new: not old,
+    "never changes": lambda old, new: old and new,
+    "never clears": lambda old, new: not new,
+}
+
+
+@pytest.mark.parametrize("method", ["update", "apply"])
+@pytest.mark.parametrize(
+    ("field", "mistake"),
+    [(f, m) for f in TEST_OF for m in MISTAKES if not (f in ONLY_SET_AND_CLEARED and m == "never changes")],
+)
+async def test_an_update_that_keeps_the_old_value_of_an_optional_field_fails(field, mistake, method):
+    owner, _, name = field.rpartition(".")
+
+    class Keeps(MemoryQueueStorage):
+        def kept(self, task):
+            old, new = map(attrgetter(field), (self._tasks[task.id], task))
+            if not MISTAKES[mistake](old, new):
+                return task
+            value = attrs.evolve(task.last_failure, **{name: old}) if owner else old
+            return attrs.evolve(task, **{owner or name: value})
+
+        async def update(self, task):
+            await super().update(self.kept(task) if method == "update" else task)
+
+        async def apply(self, changes):
+            if method == "apply":
+                changes = [Update(self.kept(one.task)) if isinstance(one, Update) else one for one in changes]
+            await super().apply(changes)
+
+    test = getattr(QueueStorageContract(), TEST_OF[field])
+    with pytest.raises(AssertionError):
+        await test(Keeps, *([field] if field in _OPTIONAL_FIELDS else []))
 
 
 async def test_an_adapter_may_reorder_keys():

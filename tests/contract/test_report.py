@@ -9,6 +9,7 @@ import pytest
 from contract_tests import QueueStorageContract
 from contract_tests._methods.records import _OPTIONAL_FIELDS
 from durable_queue import MemoryQueueStorage
+from tests.contract.test_newer_fields import rewriting
 
 pytest_plugins = ["pytester"]
 
@@ -18,13 +19,18 @@ TESTS = """
 import attrs
 import pytest
 from contract_tests import QueueStorageContract
-from durable_queue import Capability, MemoryQueueStorage
+from durable_queue import Capability, MemoryQueueStorage, QueueStorage
 
 class Simple(MemoryQueueStorage):
     capabilities = Capability.ATOMIC
 
     async def save(self, task):
         await super().save(attrs.evolve(task, is_replacing=False))
+
+    async def update(self, task):
+        await super().update(attrs.evolve(task, is_replacing=False))
+
+    apply = QueueStorage.apply
 
     async def release_consumer(self):
         pass
@@ -87,15 +93,14 @@ def test_a_worker_of_xdist_reports_too(run):
 
 @pytest.mark.parametrize("field", _OPTIONAL_FIELDS)
 async def test_a_dropped_field_is_named_with_its_loss(field):
-    class Drops(MemoryQueueStorage):
-        async def save(self, task):
-            default, _ = _OPTIONAL_FIELDS[field]
-            owner, _, name = field.rpartition(".")
-            value = attrs.evolve(task.last_failure, **{name: default}) if owner else default
-            await super().save(attrs.evolve(task, **{owner or name: value}))
+    def drop(task):
+        owner, _, name = field.rpartition(".")
+        default = attrs.fields_dict(type(task.last_failure if owner else task))[name].default
+        value = attrs.evolve(task.last_failure, **{name: default}) if owner else default
+        return attrs.evolve(task, **{owner or name: value})
 
     with pytest.raises(pytest.skip.Exception, match=rf"^Lacks the field {field}\. \w"):
-        await QueueStorageContract().test_an_optional_field_comes_back(Drops, field)
+        await QueueStorageContract().test_an_optional_field_comes_back(rewriting(drop, in_saves=True), field)
 
 
 async def test_an_optional_field_with_another_value_fails():

@@ -61,6 +61,12 @@ class SortsDependencies(ForgettingStorage):
 
 
 @breaks("records")
+class UpdateForgetsTryUntil(ForgettingStorage):
+    def changed(self, task):
+        return attrs.evolve(task, try_until=self._tasks.get(task.id, task).try_until)
+
+
+@breaks("records")
 class OverwritesOnSave(Memory):
     async def save(self, task):
         self._put(task)
