@@ -31,7 +31,7 @@ from durable_queue._core.errors import TaskCancelledError
 from durable_queue._core.model.states import RunState
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.util.fork import Process
-from durable_queue._core.util.loaded_modules import inboxes
+from durable_queue._core.util.loaded_modules import file_name_of, inboxes
 from durable_queue._core.util.loops import call_in
 from durable_queue._core.values.codec import ClassCodec
 from durable_queue._processes.child import CANCEL, MAIN_NAMES
@@ -445,7 +445,7 @@ def _describe_main(known_as: str) -> dict[str, str]:
     main = sys.modules.get(known_as)
     if name := getattr(getattr(main, "__spec__", None), "name", None):
         return {} if name.rpartition(".")[2] == "__main__" else {"init_main_from_name": name}
-    file = getattr(main, "__file__", None) or ""
+    file = str(file_name_of(main) or "")
     # Not through `Path`, which would drop a "./". The script may make a global of its `__file__`.
     return {"init_main_from_path": os.path.join(_current_directory(), file)} if Path(file).is_file() else {}  # noqa: PTH118
 

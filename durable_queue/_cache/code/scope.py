@@ -12,6 +12,7 @@ from typing import Any
 from durable_queue._cache.code.closures import cells_of
 from durable_queue._cache.code.library_names import OUR_PACKAGES
 from durable_queue._core.functions.methods import BoundTaskMethod, TaskMethod
+from durable_queue._core.util.loaded_modules import file_name_of
 from durable_queue._core.util.objects import (
     attributes_of,
     inherited,
@@ -57,7 +58,7 @@ class Scope:
     def __contains__(self, module: str) -> bool:
         """Whether the code of the module with this name counts."""
         if module not in self._known:
-            self._known[module] = self._has(module, attributes_of(sys.modules.get(module)).get("__file__"))
+            self._known[module] = self._has(module, file_name_of(sys.modules.get(module)))
         return self._known[module]
 
     def has_function(self, function: FunctionType) -> bool:
