@@ -13,6 +13,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from durable_queue._api.threads.executor import outlive_main_thread
 from durable_queue._api.threads.future import WatchedFuture
 from durable_queue._api.threads.inline import STALL, Fallback, InlineCalls
 from durable_queue._core.clock import SystemQueueClock, within
@@ -64,6 +65,7 @@ class LoopThread:
         self._storage = storage
         self._inline = inline
         self._loop = _new_loop()
+        outlive_main_thread(self._loop)
         self._thread: threading.Thread | None = None
         self._run_once = threading.Lock()
         self._opening = _Reply()
