@@ -13,7 +13,7 @@ from tests.helpers.platforms import (
     needs_sh,
 )
 
-STRICT = 'shell = ["bash", "-euo", "pipefail", "-c"]\n'
+LENIENT = 'shell = ["sh", "-c"]\n'
 
 
 @pytest.fixture
@@ -37,16 +37,38 @@ def attempt(bench):
 
 
 @needs_sh
-@pytest.mark.parametrize("run", ["false | cat", "false\ntrue"])
-async def test_the_shell_is_the_jobs_or_the_files_or_the_systems(attempt, run):
-    assert (await attempt(job(run=run))).error is None
-    assert (await attempt(STRICT, job(run=run))).error == "exit status 1"
-    assert (await attempt(job(run=run), STRICT)).error == "exit status 1"
-    assert (await attempt(STRICT, job(run=run, shell=["sh", "-c"]))).error is None
+@pytest.mark.parametrize(
+    "run", ["false | cat", "false\ntrue", "false; true", "a=$(false; true)", "(false; true)"]
+)
+async def test_a_failed_command_fails_its_job_unless_another_shell_is_named(attempt, run):
+    """S13.29."""
+    assert (await attempt(job(run=run))).error == "exit status 1"
+    assert (await attempt(LENIENT, job(run=run))).error is None
+    assert (await attempt(job(run=run), LENIENT)).error is None
+    assert (await attempt(LENIENT, job(run=run, shell=["false"]))).error == "exit status 1"
+
+
+@needs_sh
+async def test_a_job_ends_at_its_first_failure_that_is_not_handled(attempt):
+    """S13.29."""
+    ended = await attempt(job(run="false || echo handled $UNSET\n(exit 3) | cat\necho late"))
+
+    assert (ended.error, ended.log) == ("exit status 3", ["handled"])
+
+
+@needs_sh
+async def test_bash_needs_no_place_on_the_path_and_reads_no_start_up_file(attempt, bench, monkeypatch):
+    """S13.29."""
+    bench.write("echo read", name="profile")
+    monkeypatch.setenv("PATH", "nowhere")
+
+    ended = await attempt(job(run="echo ran\nfalse | true", more='env.BASH_ENV = "./profile"'))
+
+    assert (ended.error, ended.log) == ("exit status 1", ["ran"])
 
 
 async def test_the_files_shell_does_not_apply_to_a_list(attempt):
-    assert (await attempt(STRICT, job(run=["{python}", "-c", "print('$A')"]))).log == ["$A"]
+    assert (await attempt(LENIENT, job(run=["{python}", "-c", "print('$A')"]))).log == ["$A"]
 
 
 @pytest.mark.parametrize(("inherited", "expected"), [(None, ["epoch"]), ("", [])])

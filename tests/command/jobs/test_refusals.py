@@ -7,6 +7,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.command.jobs.conftest import job, script
 from tests.helpers.platforms import (
     IS_WINDOWS,
+    needs_sh,
     not_on_windows,
 )
 from tests.sqlite.support import execute
@@ -34,6 +35,25 @@ def test_a_bad_file_enqueues_nothing(bench, content, message):
 
     assert bench.run().refusal() == f"{message}\n"
     assert [path.name for path in bench.folder.iterdir()] == ["jobs.toml"]
+
+
+@needs_sh
+def test_without_bash_a_shell_command_needs_another_shell(bench, monkeypatch):
+    """S13.29."""
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    jobs = ONE_JOB, job("two", "echo two >> done"), job("three", "echo three >> done")
+    way_out = 'shell = ["/bin/sh", "-ec"]'
+    bench.write(*jobs)
+
+    [message] = bench.run().refusal().splitlines()
+    assert message.startswith('jobs.toml: job "two": run needs bash')
+    assert way_out in message
+    assert [path.name for path in bench.folder.iterdir()] == ["jobs.toml"]
+
+    bench.write(ONE_JOB)
+    assert bench.run().status == 0
+    bench.write(f"{way_out}\n", *jobs)
+    assert (bench.run().status, bench.read("done")) == (0, ["one", "two", "three"])
 
 
 def test_a_ring_enqueues_nothing(bench):

@@ -8,6 +8,7 @@ import pytest
 
 from tests.command.jobs.conftest import KILLED_STATUS, LONGEST, SHELL, STOP, job, step
 from tests.helpers.earlier_releases import packages_of
+from tests.helpers.platforms import needs_sh
 from tests.sqlite.support import needs_fork
 
 pytestmark = pytest.mark.slow
@@ -218,6 +219,39 @@ def test_a_kill_at_any_write_of_a_changed_file(bench, first, option, put_back, e
         status, started = bench.ran("--again")
         assert (status, sorted(started.split())) == (0, expected.split()), bench.folder
         assert sorted(task.name for task in bench.tasks() if task.name != "d") == ["a", "b", "c"]
+
+
+@needs_sh
+@pytest.mark.parametrize(
+    ("line", "expected"), [("", (1, "b")), ('shell = ["/bin/sh", "-c"]\n', (0, "b c"))], ids=["bash", "sh"]
+)
+def test_a_run_that_began_under_sh_goes_on(bench, line, expected):
+    """S13.29: release 0.9.0 ran these jobs with /bin/sh."""
+    kill = "test -e killed || { touch killed; kill -9 $PPID; }"
+    jobs = (
+        job("a", "echo a >> starts; false | cat"),
+        job("b", f"echo b >> starts; {kill}; false | cat", needs=["a"]),
+        job("c", "echo c >> starts", needs=["b"]),
+    )
+    bench.write(*jobs)
+    bench.environment["PYTHONPATH"] = str(packages_of("207f835b"))
+    assert bench.start().end().status == KILLED_STATUS
+    bench.write(line, *jobs)
+
+    assert bench.ran() == expected
+    assert bench.ran() == (expected[0], "")
+
+
+@needs_sh
+@pytest.mark.parametrize(("shell", "expected"), [("/bin/sh", "bad"), ("bash", "good bad")])
+def test_naming_the_systems_shell_repeats_no_completed_job(bench, shell, expected):
+    """S13.29."""
+    jobs = job("good", "echo good >> starts"), job("bad", "echo bad >> starts; false | cat")
+    bench.write(*jobs)
+    assert bench.ran() == (1, "good bad")
+    bench.write(f'shell = ["{shell}", "-ec"]\n', *jobs)
+
+    assert bench.ran() == (0, expected)
 
 
 @pytest.mark.parametrize(

@@ -67,6 +67,30 @@ def test_jobs_that_differ_in_normal_form_only_stay_distinct(read):
     assert read(job(COMPOSED), job(DECOMPOSED, needs=[COMPOSED])).jobs[DECOMPOSED].needs == (COMPOSED,)
 
 
+@pytest.fixture
+def as_on_windows(monkeypatch):
+    monkeypatch.setattr("durable_queue._command.jobs.jobfile.sys", Mock(platform="win32"))
+
+
+@pytest.mark.usefixtures("as_on_windows")
+@pytest.mark.parametrize("run", ["dump | gzip", "a&b", 'a "x" 2>&1 | b', "a && b & c", "a ^^| b", 'a "^"| b'])
+def test_a_command_whose_failure_cmd_would_hide_is_refused(read, run):
+    """S13.29."""
+    with pytest.raises(JobFileError, match=r'job "a": run has "[|&]", .* shell = \["cmd", "/c"\]'):
+        read(job(run=run))
+    assert read(job(run=run, shell=["cmd", "/c"])).warnings == ()
+
+
+@pytest.mark.usefixtures("as_on_windows")
+@pytest.mark.parametrize(
+    "run",
+    ["a && b || c", "a > log 2>&1", "a <&3", 'get "x?a&b|c"', "echo a^&b ^| c", 'echo "a & b', ["a", "|"]],
+)
+def test_other_commands_for_cmd_are_accepted(read, run):
+    """S13.29."""
+    assert read(job(run=run)).warnings == ()
+
+
 def test_limits(read):
     file = read("[limits]\ngpu = 2\ndisk = 1\n", job(uses=["gpu", "gpu"]))
 
