@@ -10,7 +10,10 @@ import pytest
 pytestmark = pytest.mark.slow
 
 PROGRAM = """
-import asyncio, os, sys, threading, time
+import asyncio, logging, os, sys, threading
+
+# On a busy machine, the exit warns of a pool process that takes more than a second to end.
+logging.disable(logging.WARNING)
 
 def define():
     global dq, convert, halve, look_up, plain, elsewhere, stepped, TASKS
@@ -159,7 +162,7 @@ def test_a_queue_on_the_programs_loop_works_and_leaves_that_loop_alone(run):
                 for one in plain, elsewhere, convert:
                     print((await queue.wait(await queue.enqueue(one.bind(5)))).status)
                 await storage.backup("copy.db")
-        import logging; logging.disable()
+        logging.disable()
         asyncio.run(main())
         print(os.path.exists("copy.db"))
     """
