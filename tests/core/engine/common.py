@@ -92,6 +92,14 @@ async def pass_turns(count):
         await asyncio.sleep(0)
 
 
+async def delete_completed(queue):
+    """Delete the completed tasks, even those that `purge` would keep for a retry. Return how many."""
+    tasks = await queue.get_tasks(status="completed")
+    for task in tasks:
+        await queue.delete(task.id)
+    return len(tasks)
+
+
 async def run_all(queue):
     """Start a queue and wait until nothing runs and nothing is ready."""
     await queue.start()

@@ -287,7 +287,7 @@ def test_the_root_of_a_cascade_is_named_with_its_error():
     assert explained.sentence == (
         "Task 't' (work) was cancelled at 2030-01-01 11:00:00 UTC because of task 'a' (work), which failed at "
         "2030-01-01 11:00:00 UTC with ConnectionError on attempt 1 of 1. "
-        "Neither runs again by itself; queue.retry('a', dependents=True) reopens both."
+        "Neither runs again by itself; queue.retry('a') reopens both."
     )
     assert explained.cause.failure.error == "SECRET"
     assert not explained.can_run

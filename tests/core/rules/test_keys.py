@@ -16,13 +16,8 @@ from tests.core.rules.world import record
 
 
 @task
-async def follow_up() -> None:
-    pass
-
-
-@task
 async def spawner() -> int:
-    TaskContext.current().spawn(follow_up.bind(), deduplication_key="feed")
+    TaskContext.current().spawn(holder.bind("follow-up"), deduplication_key="feed")
     return 1
 
 
@@ -34,6 +29,8 @@ async def echo(value: int) -> int:
 @task
 async def holder(place: str) -> int:
     """Return an output that needs a call of `spawner`."""
+    if place == "follow-up":
+        return 0
     leaf = spawner.bind()
     if place == "input of a child and of a spawned task":
         TaskContext.current().spawn(echo.bind(leaf.output))
@@ -55,11 +52,11 @@ async def holder(place: str) -> int:
 )
 async def test_only_a_task_of_the_holders_tree_spawns_a_successor(place, successors):
     """S2.3, S2.10, S23.7: the tree is the one that `cancel` reaches, whatever `parent_id` says."""
-    async with DurableQueue(MemoryQueueStorage(), tasks=[follow_up, spawner, echo, holder]) as queue:
+    async with DurableQueue(MemoryQueueStorage(), tasks=[spawner, echo, holder]) as queue:
         task_id = await queue.enqueue(holder.bind(place), deduplication_key="feed")
         await queue.drain()
         assert await queue.result(task_id) == 1
-        assert len(await queue.get_tasks(type=follow_up)) == successors
+        assert len(await queue.get_tasks(type=holder)) == 1 + successors
 
 
 async def test_an_enqueue_that_loses_a_race_for_its_key_can_still_take_the_lock():
@@ -88,7 +85,10 @@ async def test_an_enqueue_that_loses_a_race_for_its_key_can_still_take_the_lock(
 
 async def test_a_call_finds_the_end_of_a_line_although_that_is_older_than_its_middle():
     """S2.10: two queues count their sequences apart, and their clocks may differ."""
-    storage, line = MemoryQueueStorage(), {"deduplication_key": "feed", "attempts_reset": True}
+    storage, line = (
+        MemoryQueueStorage(),
+        {"deduplication_key": "feed", "attempts_reset": True, "type": "echo"},
+    )
     await storage.save(record("first", sequence=1, **line))
     await storage.save(record("middle", "first", sequence=3, **line))
     await storage.save(record("end", "middle", sequence=2, **line))

@@ -16,7 +16,16 @@ from durable_queue import (
 )
 from durable_queue._core.engine.queue_base import engine_of
 from durable_queue.testing import MemoryEffects, advance, collect_events
-from tests.core.engine.common import HOUR, RUN, SECOND, assert_task, atomic_only, memory_only, tries
+from tests.core.engine.common import (
+    HOUR,
+    RUN,
+    SECOND,
+    assert_task,
+    atomic_only,
+    delete_completed,
+    memory_only,
+    tries,
+)
 from tests.core.engine.functions.samples import (
     ALL,
     Page,
@@ -142,7 +151,7 @@ async def test_a_default_does_not_stand_in_for_a_deleted_child(queue):
     """S22.10: it may have completed."""
     broken.add("x")
     parent = await run(queue, returning(lambda: [fetch.bind("a").output_or(None), fetch.bind("x").output]))
-    await queue.purge()
+    await delete_completed(queue)
 
     with pytest.raises(TaskStateError, match="fresh=True"):
         await queue.retry(parent.id)
@@ -185,7 +194,7 @@ async def test_retry_group_counts_a_member_that_comes_back_with_its_parent(queue
     broken.remove("y")
     clock.advance(HOUR)
     for page in await queue.get_tasks(type=fetch):
-        await queue.wait(await queue.retry(page.id))
+        await queue.wait(await queue.retry(page.id, dependents=False))
     assert await statuses_of(queue, total) == ["cancelled"]
     await queue.pause()
 
@@ -236,7 +245,7 @@ async def test_a_retry_that_lacks_an_output_suggests_a_fresh_one(queue):
     root = await run(queue, crawl.bind(["a", "x"]))
     [join] = await queue.get_tasks(type=total)
     broken.clear()
-    assert await queue.purge() == 1
+    assert await delete_completed(queue) == 1
 
     for task_id in root.id, join.id:
         with pytest.raises(TaskStateError, match="fresh=True"):
@@ -323,7 +332,7 @@ async def test_a_retry_withdraws_the_request_from_a_child_that_is_still_stopping
 
     root = await queue.enqueue(returning(lambda: returning(child, "child").output))
     await eventually(lambda: "child" in calls)
-    await queue.cancel(root)
+    await queue.cancel(root, force=False)
     await queue.retry(root)
     may_end.set()
 

@@ -92,7 +92,7 @@ async def test_the_error_says_if_its_cause_has_been_retried_or_deleted(make_queu
     async with make_queue(tasks=FUNCTIONS) as queue:
         cause = (await error_of(queue, root := await queue.enqueue(count_text.bind("a")))).cause
         broken.clear()
-        await queue.wait(await queue.retry(cause.id))
+        await queue.wait(await queue.retry(cause.id, dependents=False))
         retried = await error_of(queue, root)
         await queue.delete(cause.id)
         deleted = await error_of(queue, root)

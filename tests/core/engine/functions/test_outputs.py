@@ -310,17 +310,17 @@ async def test_a_storage_without_the_capability_refuses_what_it_cannot_keep(queu
 
 
 async def test_a_deduplicated_output_is_that_of_the_holder(queue):
-    """S22.11: unless that has another type."""
+    """S2.3, S2.10: a call of another function has its own output."""
     await queue.pause()
     await queue.enqueue(fetch.bind("first"), deduplication_key="k")
     task_id = await queue.enqueue(total.bind([fetch.bind("x").options(deduplication_key="k").output]))
-    with pytest.raises(TaskStateError, match="of another type"):
-        await queue.enqueue(echo.bind(echo.bind(1).options(deduplication_key="k").output))
+    other = await queue.enqueue(echo.bind(echo.bind(1).options(deduplication_key="k").output))
     with pytest.raises(DependencyCycleError):
         await queue.enqueue(echo.bind(echo.bind(1).options(key="j").output), key="j")
     await queue.resume()
 
-    assert (await queue.result(task_id), len(await queue.get_tasks())) == (5, 2)
+    assert (await queue.result(task_id), len(await queue.get_tasks())) == (5, 4)
+    assert await queue.result(other) == 1
 
 
 @memory_only

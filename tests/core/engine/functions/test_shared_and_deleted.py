@@ -3,7 +3,7 @@
 import pytest
 
 from durable_queue import DependencyCycleError, TaskStateError
-from tests.core.engine.common import HOUR, atomic_only
+from tests.core.engine.common import HOUR, atomic_only, delete_completed
 from tests.core.engine.functions.samples import broken, crawl, echo, fetch, returning, run, statuses_of, total
 
 
@@ -39,7 +39,7 @@ async def test_a_refused_retry_names_the_keyed_child_that_lacks_an_output(queue,
     broken.add("x")
     root = await run(queue, returning(lambda: crawl.bind(["a", "x"]).options(key="k").output))
     broken.clear()
-    await queue.purge()
+    await delete_completed(queue)
 
     with pytest.raises(TaskStateError, match=f"retry '{root.depends_on[0]}' with fresh=True"):
         await queue.retry(root.id, fresh=fresh)
@@ -55,7 +55,7 @@ async def test_a_keyed_join_that_lacks_an_output_has_to_be_deleted(queue):
     call = total.bind([fetch.bind("a").output, fetch.bind("x").output])
     join = await run(queue, call, key="k")
     broken.clear()
-    await queue.purge()
+    await delete_completed(queue)
 
     with pytest.raises(TaskStateError, match=f"delete '{join.id}' and enqueue it again"):
         await queue.retry(join.id, causes=True)

@@ -82,16 +82,6 @@ async def test_a_parent_gets_the_default_for_an_expired_child(queue, clock):
     assert_task(await queue.get_task(parent.id), "completed", result=["none"])
 
 
-@pytest.mark.parametrize("has_default", [False, True])
-async def test_a_call_follows_a_parent_that_needs_a_child_without_another_attempt(queue, has_default):
-    """S2.10."""
-    child = failing("a")
-    call = returning(lambda: [child.output_or("none") if has_default else child.output])
-    parent = await run(queue, call, deduplication_key="k", try_for=LIMIT)
-
-    assert (await queue.enqueue(call, deduplication_key="k") == parent.id) == has_default
-
-
 async def test_the_inputs_of_an_expired_task_are_cancelled(queue, clock):
     """S8.6, S23.7."""
     await run(queue, total.bind([failing("a").output]), try_for=LIMIT)

@@ -139,7 +139,7 @@ class Rivals:
             first = first.options(depends_on=[self.holder], on_dependency_failure=DependencyFailurePolicy.RUN)
         self.successor = await self.queue.enqueue(self.work.bind("successor", first.output), **options)
         await self.fail("holder")
-        await self.queue.cancel(self.successor)
+        await self.queue.cancel(self.successor, force=False)
         await self.queue.retry(self.holder)
         await settle()
 

@@ -22,7 +22,7 @@ from tests.core.engine.common import (
 )
 from tests.core.engine.handlers import fail
 from tests.helpers.settling import settle
-from tests.helpers.support import Work
+from tests.helpers.support import Anything, Work
 
 
 class Program:
@@ -154,7 +154,7 @@ async def test_a_cleanup_waits_for_a_cancelled_part_that_is_still_stopping(progr
     program.failing.clear()
     await program.begin()
 
-    await program.queue.cancel(program.job_id)
+    await program.queue.cancel(program.job_id, force=False)
     await settle()
     assert program.log == ["broken"]
 
@@ -178,21 +178,6 @@ async def test_a_cleanup_waits_for_a_retry_as_long_as_that_can_come(program, clo
     await settle()
 
     assert program.log[2:] == (["flaky", "cleanup"] if how == "retried" else ["cleanup"])
-
-
-@memory_only
-@pytest.mark.parametrize(("delay", "warnings"), [(HOUR, 1), (30 * SECOND, 1), (SECOND, 0)])
-async def test_a_long_wait_of_a_cleanup_for_retries_gets_one_warning(program, clock, caplog, delay, warnings):
-    """S4.10: several short waits add up."""
-    program.failing.add("flaky")
-    await program.begin(program.part.bind("flaky").options(retry_policy=tries(4, delay)))
-
-    await advance(program.queue, clock, 3 * delay)
-
-    told = [record for record in caplog.records if "waits for a retry" in record.message]
-    assert (program.log[-1], [one.task_type for one in told]) == ("cleanup", ["clean_up"] * warnings)
-    flaky_id = await program.id_of("flaky")
-    assert all(flaky_id in one.message for one in told)
 
 
 async def test_a_delay_or_a_postponement_does_not_keep_a_cleanup_back(program):
@@ -352,14 +337,12 @@ async def test_the_next_run_waits_for_the_retry_of_an_earlier_one(make_queue, cl
 
 
 @pytest.mark.parametrize("uses_attempts", [False, True])
-async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(
-    make_queue, caplog, uses_attempts
-):
+async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(make_queue, uses_attempts):
     """S7.18: no other task waits, and no earlier run does."""
     running, may_end = set(), defaultdict(asyncio.Event)
 
-    @task(rerun_interrupted=not uses_attempts, retry_policy=tries(3 if uses_attempts else 1))
-    async def work(name: str) -> None:
+    async def work(task, context):
+        name = task.value
         running.add(name)
         try:
             await may_end[name].wait()
@@ -367,25 +350,24 @@ async def test_two_tasks_on_their_last_run_after_crashes_do_not_run_at_once(
             running.remove(name)
 
     async def start():
-        queue = make_queue(
-            tasks=[work], max_concurrent_tasks=3, max_interruptions=None if uses_attempts else 2
-        )
+        queue = make_queue(max_concurrent_tasks=3, max_interruptions=None if uses_attempts else 2)
+        options = {"retry_policy": tries(3)} if uses_attempts else {"rerun_interrupted": True}
+        queue.register(Anything, work, **options)
         await queue.start()
         return queue
 
     queue = await start()
-    hungry, healthy = await queue.enqueue_all([work.bind("hungry"), work.bind("healthy")])
+    hungry, healthy = await queue.enqueue_all([Anything("hungry"), Anything("healthy")])
     for _ in range(2):
         await settle()
         assert running == {"hungry", "healthy"}
         await crash(queue)
         await settle()
         queue = await start()
-    await queue.enqueue(work.bind("new"))
+    await queue.enqueue(Anything("new"))
     await settle()
     assert running == {"hungry", "new"}
     assert "another task that has its last run after interruptions" in str(await queue.explain(healthy))
-    assert sum(f"waits until task {hungry!r} has ended" in line for line in caplog.messages) == 1
 
     await crash(queue)
     await settle()

@@ -213,22 +213,6 @@ async def test_the_key_is_free_from_the_limit_on_even_without_a_consumer(make_qu
     assert await statuses(queue, [first, second]) == ["cancelled", "pending"]
 
 
-@pytest.mark.parametrize(("pause", "is_dropped"), [(LIMIT - TICK, True), (LIMIT, False), (HOUR, False)])
-async def test_a_call_is_dropped_only_for_a_holder_that_gets_another_attempt(
-    make_queue, clock, pause, is_dropped
-):
-    """S2.10: the server may be back, and the work of the second call would never be tried."""
-    queue = make_queue(work=Failing(1))
-    first = await queue.enqueue(Work(), deduplication_key="k", retry_policy=tries(5, pause), try_for=LIMIT)
-    await run_all(queue)
-
-    second = await queue.enqueue(Work(), deduplication_key="k")
-    assert await queue.enqueue(Work(), deduplication_key="k") == second
-    await advance(queue, clock, LIMIT)
-
-    assert (second == first, await statuses(queue, [second])) == (is_dropped, ["completed"])
-
-
 @memory_only
 async def test_more_tasks_than_a_batch_expire_at_the_next_start(make_queue, clock):
     """S8.2: they are held, so that no claim comes across them."""

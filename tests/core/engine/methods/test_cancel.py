@@ -97,26 +97,27 @@ async def test_a_terminal_task_is_left_alone(make_queue, clock, force):
     assert await queue.get_tasks() == before
 
 
-async def test_a_running_task_is_asked_and_may_complete(make_queue, storage):
-    """S6.1: a running handler sees the request, also one that waits for it; a value it returns completes the task."""
-    began = asyncio.Event()
+async def test_a_running_task_that_is_only_asked_sees_the_request(make_queue, storage):
+    """S6.1: a running handler sees the request, also one that waits for it; its return then cancels the task."""
+    began, seen = asyncio.Event(), []
 
     async def run(task, context):
         before = context.cancellation_requested
         began.set()
         await context.wait_cancelled()
-        return [before, context.cancellation_requested]
+        seen.extend([before, context.cancellation_requested])
+        return seen
 
     queue = make_queue(other=succeed)
     task_id = await submit(queue, run)
     dependent = await queue.enqueue(Other(), depends_on=[task_id])
     await began.wait()
     with collect_events(queue, TaskCancelled) as events:
-        await queue.cancel(task_id)
+        await queue.cancel(task_id, force=False)
         assert (await storage.get(task_id)).cancel_requested
-        assert (await queue.wait(task_id)).result == [False, True]
-        assert (await queue.wait(dependent)).status is TaskStatus.COMPLETED
-    assert events == []
+        assert (await queue.wait(task_id)).result is None
+        assert (await queue.wait(dependent)).status is TaskStatus.CANCELLED
+    assert (seen, len(events)) == ([False, True], 2)
 
 
 async def test_a_running_task_that_raises_after_the_request_is_cancelled(queue):
@@ -132,7 +133,7 @@ async def test_a_running_task_that_raises_after_the_request_is_cancelled(queue):
     dependent = await queue.enqueue(Work(), depends_on=[task_id])
     await began.wait()
     with collect_events(queue, TaskCancelled, TaskFailed, TaskRetryScheduled) as events:
-        await queue.cancel(task_id)
+        await queue.cancel(task_id, force=False)
         task = await queue.wait(task_id)
         assert told(events) == [("TaskCancelled", task_id), ("TaskCancelled", dependent)]
     assert (task.status, task.attempts) == (TaskStatus.CANCELLED, 1)
@@ -142,7 +143,7 @@ async def test_a_running_task_that_raises_after_the_request_is_cancelled(queue):
 @memory_only
 @pytest.mark.parametrize("force", [False, True])
 async def test_a_plain_function_sees_the_request(queue, force):
-    """S6.1, S6.9: a handler in a thread sees the request, also a forced one, and its value completes the task."""
+    """S6.1, S6.9: a handler in a thread sees the request, also a forced one, and its value is dropped."""
     began = asyncio.Barrier(2)
 
     def run(task, context):
@@ -154,16 +155,16 @@ async def test_a_plain_function_sees_the_request(queue, force):
     await began.wait()
     await queue.cancel(task_id, force=force)
     task = await queue.wait(task_id)
-    assert (task.status, task.result, task.cancel_requested) == (TaskStatus.COMPLETED, "asked: True", True)
+    assert (task.status, task.result, task.cancel_requested) == (TaskStatus.CANCELLED, None, True)
 
 
 async def test_a_second_request_changes_nothing_unless_forced(queue, clock, handler):
     """S6.9: the record stays as it is; `force` cancels the coroutine, and the task is cancelled, not retried."""
     task_id = await started(queue, handler, retry_policy=tries(3))
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
     before = await queue.get_task(task_id)
     clock.advance(HOUR)
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
     await settle()
     assert await queue.get_task(task_id) == before
     assert not handler.cancelled.is_set()
@@ -174,9 +175,9 @@ async def test_a_second_request_changes_nothing_unless_forced(queue, clock, hand
     assert (task.status, task.attempts) == (TaskStatus.CANCELLED, 1)
 
 
-@pytest.mark.parametrize("end", ["completed", "cancelled"])
-async def test_a_forced_handler_is_cancelled_once_and_may_still_complete(make_queue, handler, end):
-    """S6.9: a second request leaves its clean-up alone; if it then returns, the task completes."""
+@pytest.mark.parametrize("end", ["returns", "raises"])
+async def test_a_forced_handler_is_cancelled_once(make_queue, handler, end):
+    """S6.9: a second request leaves its clean-up alone."""
     clean_up = Handler()
 
     async def work(task, context):
@@ -184,7 +185,7 @@ async def test_a_forced_handler_is_cancelled_once_and_may_still_complete(make_qu
             await handler(task, context)
         except asyncio.CancelledError:
             await clean_up(task, context)
-            if end == "cancelled":
+            if end == "raises":
                 raise
 
     queue = make_queue(work=work, other=succeed)
@@ -197,7 +198,7 @@ async def test_a_forced_handler_is_cancelled_once_and_may_still_complete(make_qu
     assert await statuses(queue, ids) == ["running", "waiting"]
     clean_up.released.set()
     await queue.drain()
-    assert await statuses(queue, ids) == [end, end]
+    assert await statuses(queue, ids) == ["cancelled", "cancelled"]
     assert not clean_up.cancelled.is_set()
 
 
@@ -216,7 +217,7 @@ async def test_force_before_the_first_line(queue, storage, handler):
 
 
 async def test_cancel_against_completion(make_queue):
-    """S6.1: whenever the cancel comes, a task has one end and one terminal event, and its dependent agrees with it.
+    """S6.1, S6.17: whenever the cancel comes, a task has one end and one terminal event, and its dependent obeys.
 
     It comes after each number of turns of the event loop up to 20, which 500 random moments would not all meet.
     """
@@ -247,10 +248,11 @@ async def test_cancel_against_completion(make_queue):
             after = await queue.wait(dependent)
             ends = [event for event in events if not isinstance(event, TaskStarted)]
         endings.add(task.status)
-        assert task.status is after.status
+        assert after.status is (TaskStatus.CANCELLED if task.cancel_requested else task.status)
         assert [event.task_id for event in ends] == [task_id, dependent]
-        wanted = TaskCompleted if task.status is TaskStatus.COMPLETED else TaskCancelled
-        assert kinds(ends) == [wanted, wanted]
+        assert kinds(ends) == [
+            TaskCompleted if one.status == "completed" else TaskCancelled for one in (task, after)
+        ]
         assert task.result == (turns if task.status is TaskStatus.COMPLETED else None)
     assert endings == {TaskStatus.COMPLETED, TaskStatus.CANCELLED}
 

@@ -19,13 +19,13 @@ async def test_every_active_member_is_cancelled_and_counted(make_queue, handler)
     await handler.began.wait()
 
     assert await queue.cancel_group("_") == await queue.cancel_group("g%") == 0  # names, not patterns
-    assert await queue.cancel_group("g") == 3
+    assert await queue.cancel_group("g", force=False) == 3
 
     assert handler.contexts[0].cancellation_requested
     assert await statuses(queue, [done, running, stranger]) == ["completed", "running", "pending"]
     assert await statuses(queue, [pending, waiting]) == ["cancelled", "cancelled"]
     handler.released.set()
-    assert (await queue.wait(running)).status is TaskStatus.COMPLETED
+    assert (await queue.wait(running)).status is TaskStatus.CANCELLED
     assert await queue.cancel_group("g") == 0
 
 

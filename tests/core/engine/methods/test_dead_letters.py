@@ -10,7 +10,6 @@ from durable_queue import (
     ReplayResult,
     TaskInterruptedError,
     TaskNotFoundError,
-    TaskStateError,
     TaskStatus,
     UnknownTaskTypeError,
 )
@@ -133,8 +132,9 @@ async def test_a_replay_is_a_fresh_start_under_the_same_id(make_queue):
 
     assert handler.keys == [first, "order 7"]
     assert await queue.dead_letters() == []
-    with pytest.raises(TaskStateError, match="is completed; only failed or cancelled tasks can be retried"):
-        await queue.replay(first)
+    await queue.replay(first)
+    await queue.drain()
+    assert len(handler.keys) == 2
     with pytest.raises(TaskNotFoundError):
         await queue.replay("unknown")
 
@@ -183,14 +183,14 @@ async def test_what_cannot_be_replayed_is_told_and_does_not_stop_the_rest(make_q
             fifth: f"task {fifth!r} cannot be retried: its dependency {fourth!r} is failed; retry {third!r} first",
         },
     )
-    assert await queue.replay(reason=DeadReason.ATTEMPTS) == ReplayResult(
+    assert await queue.replay(reason=DeadReason.ATTEMPTS, dependents=False) == ReplayResult(
         replayed=2,
         refused=1,
         refusals={
             second: f"task {second!r} cannot be retried: the active task {first!r} holds its deduplication key"
         },
     )
-    assert await queue.replay(reason=DeadReason.DEPENDENCY) == ReplayResult(replayed=2)
+    assert await queue.replay(reason=DeadReason.DEPENDENCY, dependents=False) == ReplayResult(replayed=2)
     handler.is_broken = False
     await run_all(queue)
     assert handler.keys == [first, third, fourth, fifth]

@@ -34,21 +34,10 @@ async def test_other_arguments_get_one_warning_that_names_replace(queue, caplog)
     assert await queue.result(*ids) == "S"
 
 
-async def test_another_function_gets_a_warning_that_names_both(queue, caplog):
+async def test_replace_false_drops_without_a_warning(queue, caplog):
     first = await queue.enqueue(upload.bind("a"), deduplication_key="k")
 
-    assert await queue.enqueue(mail.bind("a").options(deduplication_key="k")) == first
-
-    [message] = caplog.messages
-    assert message.startswith("a call of 'mail' is dropped, because a task of 'upload'")
-    assert "replace=False" in message
-
-
-@pytest.mark.parametrize("call", [upload.bind("b"), mail.bind("a")])
-async def test_replace_false_drops_without_a_warning(queue, caplog, call):
-    first = await queue.enqueue(upload.bind("a"), deduplication_key="k")
-
-    assert await queue.enqueue(call, deduplication_key="k", replace=False) == first
+    assert await queue.enqueue(upload.bind("b"), deduplication_key="k", replace=False) == first
 
     assert (caplog.messages, (await queue.get_task(first)).payload["text"]) == ([], "a")
 

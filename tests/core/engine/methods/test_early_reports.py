@@ -157,7 +157,7 @@ async def test_a_cancel_request_before_the_return_wins(queue, handler, reported_
     report = asyncio.create_task(asyncio.sleep(0))
     if reported_first:
         report = await early_report(queue, task_id)
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
     handler.released.set()
     task = await queue.wait(task_id)
     assert (task.status, task.result) == (TaskStatus.CANCELLED, None)

@@ -204,9 +204,8 @@ async def test_what_stands_behind_a_hold_or_a_time_is_named_too(queue):
 
 
 def advised(message):
-    """The calls of `retry` that a message names: the id, and whether with dependents."""
-    calls = re.findall(r"queue\.retry\('(\w+)'(, dependents=True)?\)", str(message))
-    return [(task_id, bool(dependents)) for task_id, dependents in calls]
+    """The ids in the calls of `retry` that a message names."""
+    return re.findall(r"queue\.retry\('(\w+)'\)", str(message))
 
 
 @pytest.mark.parametrize(
@@ -222,12 +221,12 @@ async def test_the_calls_that_an_explanation_names_reopen_the_task(make_queue, c
         await queue.cancel(task_id)
 
     calls = advised(await queue.explain("t"))
-    for task_id, dependents in calls:
-        await queue.retry(task_id, dependents=dependents)
+    for task_id in calls:
+        await queue.retry(task_id)
     await queue.start()
 
     assert (await queue.wait("t")).status is TaskStatus.COMPLETED
-    assert "".join(task_id for task_id, _ in calls) == expected
+    assert "".join(calls) == expected
 
 
 async def test_no_call_is_named_that_would_be_refused(make_queue):

@@ -217,10 +217,10 @@ async def test_a_graph_on_ended_tasks_is_judged_at_once(queue):
 
 
 async def test_a_folded_node_stands_for_the_stored_task(queue):
-    """S2.11: what depends on a folded node depends on the task it was folded onto; its own edges are dropped."""
+    """S2.11: what depends on a folded node depends on the task it was folded onto."""
     holder = await queue.enqueue(Work(0), deduplication_key="k")
     graph = TaskGraph()
-    graph.add(Work(1), name="folded", deduplication_key="k", depends_on=["missing", "other"])
+    graph.add(Work(1), name="folded", deduplication_key="k")
     graph.add(Work(2), name="other", depends_on=["folded"])
     before = await queue.get_task(holder)
     with collect_events(queue) as events:
@@ -238,7 +238,7 @@ async def test_nodes_with_one_key_are_folded_onto_the_first(queue):
     for n in range(8):
         graph.add(Work(n), name=f"n{n}")
     graph.add(Work(8), name="first", deduplication_key="k")
-    graph.add(Work(9), name="second", deduplication_key="k", depends_on=["first", "n0"])
+    graph.add(Work(9), name="second", deduplication_key="k")
     graph.add(Work(10), name="third", depends_on=["second", "first"])
     ids = await queue.enqueue_graph(graph)
     assert ids["second"] == ids["first"]
@@ -247,23 +247,15 @@ async def test_nodes_with_one_key_are_folded_onto_the_first(queue):
     assert len(await queue.get_tasks()) == 10
 
 
-async def test_rings_are_looked_for_after_folding(queue):
-    """S2.11: folding can drop a ring, and can make one."""
-    ring = TaskGraph()
-    ring.add(Work(), name="a", deduplication_key="k", depends_on=["b"])
-    ring.add(Work(), name="b", deduplication_key="k")
-    with pytest.raises(DependencyCycleError) as caught:
-        await queue.enqueue_graph(ring)
-    assert caught.value.cycle == ("a",)
-    await assert_untouched(queue)
+async def test_a_node_that_depends_on_another_with_its_key_follows_that_one(queue):
+    """S2.11: whichever of the two was added first."""
+    graph = TaskGraph()
+    graph.add(Work(), name="a", deduplication_key="k", depends_on=["b"])
+    graph.add(Work(), name="b", deduplication_key="k")
 
-    no_ring = TaskGraph()
-    no_ring.add(Work(), name="a", deduplication_key="x")
-    no_ring.add(Work(), name="b", depends_on=["c"], deduplication_key="x")
-    no_ring.add(Work(), name="c", depends_on=["b"])
-    ids = await queue.enqueue_graph(no_ring)
-    assert ids["b"] == ids["a"]
-    assert (await queue.get_task(ids["c"])).depends_on == (ids["a"],)
+    ids = await queue.enqueue_graph(graph)
+
+    assert (await queue.get_task(ids["a"])).depends_on == (ids["b"],)
 
 
 @pytest.mark.parametrize("where", [1, 7, 10])

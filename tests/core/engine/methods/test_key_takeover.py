@@ -201,6 +201,30 @@ async def test_a_graph_with_an_added_node_is_refused(make_queue):
     assert len(await queue.get_tasks()) == 1
 
 
+async def test_an_enqueuer_refuses_an_added_node_too(programs):
+    """S2.13."""
+    queue = await programs.open()
+    queue.register(Work)
+
+    with closing(sqlite3.connect(programs.path)) as db, db:
+        enqueuer = SqliteEnqueuer(db, queue)
+        assert len({enqueuer.enqueue_graph(graph_of("build"), key="release")["build"] for _ in range(2)}) == 1
+        with pytest.raises(TaskStateError, match="'sign'"):
+            enqueuer.enqueue_graph(graph_of("build", "sign"), key="release")
+
+
+async def test_a_graph_is_safe_to_repeat_while_the_retention_deletes_its_nodes(make_queue, clock):
+    """S2.13: also on an adapter that drops the digest."""
+    queue, graph = make_queue(work=succeed, retention=HOUR), graph_of("north", "south")
+    ids = await queue.enqueue_graph(graph, key="edition")
+    await queue.hold(ids["south"])
+    await run_all(queue)
+    await advance(queue, clock, 3 * HOUR)
+    assert await queue.get_task(ids["north"]) is None
+
+    assert await queue.enqueue_graph(graph, key="edition") == ids
+
+
 @atomic_only
 async def test_an_unchanged_graph_is_safe_to_repeat_after_a_node_was_deleted(make_queue):
     """S2.13."""

@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from durable_queue import DeadReason, Save, TaskContext, TaskFailure, TaskStatus, task
+from durable_queue import DeadReason, Save, TaskContext, TaskFailure, TaskStateError, TaskStatus, task
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import change_many
@@ -137,7 +137,7 @@ async def test_a_cancelled_call_counts_only_if_the_retry_reopens_it(notes, clock
 
 
 @memory_only
-async def test_an_outdated_task_stays_a_dead_letter_and_its_dependent_stays_cancelled(notes):
+async def test_an_outdated_task_stays_failed_and_its_dependent_stays_cancelled(notes):
     """S6.16."""
     old = await notes.save("old")
     dependent = await notes.queue.enqueue(notes.functions["upload"].bind("next"), depends_on=[old])
@@ -147,7 +147,7 @@ async def test_an_outdated_task_stays_a_dead_letter_and_its_dependent_stays_canc
 
     assert (result.replayed, result.refused) == (1, 1)
     assert result.refusals == {old: f"task {old!r} is outdated: task {new!r} has a newer call"}
-    assert [letter.task.id for letter in await notes.queue.dead_letters()] == [old]
+    assert (await notes.queue.get_task(old)).status == "failed"
     told = await notes.queue.explain(dependent)
     assert (told.status, told.retries, told.outdated_by) == (TaskStatus.CANCELLED, (), new)
 
@@ -186,18 +186,16 @@ async def test_explain_names_the_newest_call_and_advises_no_retry(notes):
 
 @atomic_only
 @pytest.mark.parametrize("function", ["upload", "publish"])
-async def test_a_retry_by_id_works_and_warns_once(notes, caplog, function):
+async def test_a_retry_by_id_is_refused(notes, function):
+    """S6.16."""
     a, b, c = [await notes.save(text, function) for text in "abc"]
-    caplog.clear()
+
     await notes.go_online(lambda queue: queue.retry(c))
-    assert caplog.messages == []
 
-    await notes.go_online(lambda queue: queue.retry(a))
-    await notes.go_online(lambda queue: queue.retry(b))
-
-    assert notes.uploaded == ["c", "a", "b"]
-    [message] = caplog.messages
-    assert f"task {a!r} may overwrite the data of the newer task {c!r}" in message
+    for old in a, b:
+        with pytest.raises(TaskStateError, match=f"outdated.*{c}"):
+            await notes.queue.retry(old)
+    assert notes.uploaded == ["c"]
 
 
 def failed_call(number, key):

@@ -380,7 +380,7 @@ async def test_a_call_waits_for_every_task_of_its_key(make_queue):
     script = Script(fails=[1, 2])
     queue = make_queue(work=script, max_concurrent_tasks=4)
     script.hold(1)
-    first = await save(queue, 1)
+    first = await queue.enqueue(Work(1), deduplication_key="note")
     await queue.start()
     await script.reached(1)
     second = await save(queue, 2)
@@ -416,8 +416,8 @@ async def test_a_handler_may_replace_under_its_own_key(make_queue):
 
 
 @memory_only
-async def test_a_retry_by_hand_counts_as_a_new_call(queue, script):
-    """S2.16: it is refused while a later call waits, and afterwards the old arguments are the last to run."""
+async def test_a_retry_by_hand_does_not_pass_a_later_call(queue, script):
+    """S2.16: it is refused while a later call waits, and after that call has run."""
     script.fails[1] = 1
     first = await save(queue, 1)
     await run_all(queue)
@@ -426,9 +426,10 @@ async def test_a_retry_by_hand_counts_as_a_new_call(queue, script):
         await queue.retry(first)
     await queue.wait(await save(queue, 3))
 
-    await queue.wait(await queue.retry(first))
+    with pytest.raises(TaskStateError, match="outdated"):
+        await queue.retry(first)
 
-    assert script.started == [1, 3, 1]
+    assert script.started == [1, 3]
 
 
 class Forgetful(ForwardingStorage):
@@ -588,7 +589,7 @@ async def test_another_function_follows_a_holder_that_is_being_cancelled(make_qu
     await queue.start()
     running = await save(queue, 1)
     await handler.began.wait()
-    await queue.cancel(running)
+    await queue.cancel(running, force=False)
 
     follower = await queue.enqueue(double.bind(2), deduplication_key="note", replace=True)
 
@@ -596,21 +597,6 @@ async def test_another_function_follows_a_holder_that_is_being_cancelled(make_qu
     assert await statuses(queue, [running, follower]) == ["running", "waiting"]
     handler.released.set()
     assert await queue.result(follower) == 4
-
-
-@atomic_only
-@pytest.mark.parametrize("way", ["latest", "oldest first", "group"])
-async def test_a_cancel_warns_only_if_it_leaves_an_earlier_call_to_its_retry(make_queue, caplog, way):
-    queue = make_queue(work=fail)
-    first = await save(queue, 1, group="g", retry_policy=tries(2, HOUR))
-    await run_all(queue)
-    latest = await save(queue, 2, group="g", delay=3)
-
-    if way == "oldest first":
-        await queue.cancel(first)
-    await (queue.cancel_group("g") if way == "group" else queue.cancel(latest))
-
-    assert [first in one and "cancel_group" in one for one in caplog.messages] == [True] * (way == "latest")
 
 
 @memory_only

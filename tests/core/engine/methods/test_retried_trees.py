@@ -107,7 +107,7 @@ async def test_children_wait_for_the_handlers_of_a_cancelled_predecessor(backups
     await backups.queue.retry_group("backups")
     await settle()
 
-    await backups.queue.cancel(first)
+    await backups.queue.cancel(first, force=False)
 
     assert await backups.turns() == ["aa", "bb"]
 

@@ -226,13 +226,12 @@ async def test_an_overdue_holder_does_not_refuse(queue, clock):
 
 
 async def test_of_two_retries_at_once_one_counts(queue):
-    """S6.3: a second retry finds the task pending and is refused; the task runs once."""
+    """S6.3: a second retry finds the task pending and does nothing; the task runs once."""
     handler = Failing(1)
     task_id = await submit(queue, handler)
     await queue.drain()
-    answers = await asyncio.gather(queue.retry(task_id), queue.retry(task_id), return_exceptions=True)
-    assert answers[0] == task_id
-    assert isinstance(answers[1], TaskStateError)
+    answers = await asyncio.gather(queue.retry(task_id), queue.retry(task_id))
+    assert answers == [task_id] * 2
     await queue.drain()
     assert handler.starts == 2
 
@@ -307,8 +306,8 @@ async def test_a_dependent_that_something_else_blocks_stays(make_queue):
 
 
 @pytest.mark.parametrize("where", ["active", "twice"])
-async def test_a_held_key_refuses_the_whole_call(make_queue, where):
-    """S2.3, S6.3, S6.8: if a dependent's key is held by an active task or another dependent, nothing is reopened."""
+async def test_a_dependent_whose_key_is_held_stays_cancelled(make_queue, where):
+    """S2.3, S6.3, S6.8: an active task or another dependent may hold it."""
     queue = make_queue(other=Failing(1), work=succeed)
     await queue.start()
     parent = await queue.enqueue(Other())
@@ -320,13 +319,14 @@ async def test_a_held_key_refuses_the_whole_call(make_queue, where):
     else:
         holder = held
         held = await queue.enqueue(Work(3), depends_on=[first], deduplication_key="secret-key")
-    before = await queue.get_tasks()
+    await queue.pause()
+
+    await queue.retry(parent)
     with pytest.raises(TaskStateError, match=holder) as caught:
-        await queue.retry(parent, dependents=True)
+        await queue.retry(held)
     assert held in str(caught.value)
     assert "secret-key" not in str(caught.value)
-    assert await queue.get_tasks() == before
-    await queue.retry(parent)
+    assert_task(await queue.get_task(first), "waiting")
     assert_task(await queue.get_task(held), "cancelled")
 
 

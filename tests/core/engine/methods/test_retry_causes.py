@@ -101,7 +101,7 @@ async def test_a_replay_does_not_count_what_it_reopens_as_refused(
         [Work()] * dependents, depends_on=[middle], on_dependency_failure=FAIL
     )
     await queue.cancel(root)
-    await queue.retry(root)
+    await queue.retry(root, dependents=False)
     assert await queue.replay(reason=DeadReason.DEPENDENCY, dependents=True) == ReplayResult(replayed=1)
     assert set(await statuses(queue, ids)) == {"waiting"}
 

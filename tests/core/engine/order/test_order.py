@@ -132,7 +132,7 @@ async def test_the_next_change_waits_for_the_last_child(outbox, end, is_early):
         await outbox.add("c")
     await outbox.began["b"].wait()
     if "cancel" in end:
-        await (queue.cancel(parent) if is_early else queue.cancel_group("item"))
+        await (queue.cancel(parent, force=False) if is_early else queue.cancel_group("item", force=False))
     if not is_early:
         await outbox.add("c")
     assert await outbox.sent_so_far() == "ab"
@@ -171,7 +171,7 @@ async def test_a_cancel_spares_no_child_that_another_task_needs(outbox):
     await outbox.began["a"].wait()
     await queue.enqueue(outbox.send.bind(""), depends_on=(await queue.get_task(parent)).output_ids)
 
-    await queue.cancel(parent)
+    await queue.cancel(parent, force=False)
 
     assert await outbox.sent_so_far() == "a"
     go_on.set()

@@ -64,7 +64,7 @@ async def test_a_parent_is_retried_only_in_its_turn(outbox):
     first, parent, _ = await outbox.run("a", outbox.send_all.bind(["b"]), "c", failing="abc")
     [child] = (await queue.get_task(parent)).output_ids
     for _ in range(2):
-        await assert_refused(queue, queue.retry(child), "cannot be retried alone")
+        await assert_refused(queue, queue.retry(child, dependents=False), "cannot be retried alone")
     await assert_refused(queue, queue.retry_group("item"), "behind the earlier task")
     await queue.pause()
     await queue.retry(first)
@@ -102,7 +102,7 @@ async def test_a_child_is_retried_only_while_its_parent_is_active(outbox):
 
     go_on.set()
     assert await outbox.sent() == "abb"
-    await assert_refused(queue, queue.retry(child), "cannot be retried alone")
+    await assert_refused(queue, queue.retry(child, dependents=False), "cannot be retried alone")
 
 
 @pytest.mark.parametrize("way", ["purge", "retention"])
@@ -152,15 +152,15 @@ async def test_the_way_from_a_change_to_its_active_work_is_kept(idle_outbox, clo
         await outbox.sent_so_far()
     else:
         await queue.purge(statuses=[way])
-    await queue.cancel(root)
+    await queue.cancel(root, force=False)
 
     assert await outbox.sent_so_far() == "ab"
     stalled.set()
     assert await outbox.sent() == "abc"
     await (advance(queue, clock, DAY / 4) if way == "retention" else queue.purge())
     links = [one for one in await queue.get_tasks(status="completed") if one.type == "link"]
-    # Retention keeps what the cancelled task depends on.
-    assert [one.parent_id for one in links] == ([root] if way == "retention" else [])
+    # What the cancelled task depends on stays.
+    assert [one.parent_id for one in links] == [root]
 
 
 async def test_the_next_change_waits_for_the_handler_that_a_fresh_retry_of_a_child_has_detached(outbox):
@@ -209,7 +209,7 @@ async def test_a_fresh_retry_waits_for_the_old_child_that_is_stopping(outbox):
     """S32.1."""
     go_on, parent = outbox.stall("a"), await outbox.add(outbox.send_all.bind(["a"]))
     await outbox.began["a"].wait()
-    await outbox.queue.cancel(parent)
+    await outbox.queue.cancel(parent, force=False)
 
     await outbox.queue.retry(parent, fresh=True)
 
@@ -224,7 +224,7 @@ async def test_a_retried_parent_waits_for_the_stopping_child_of_a_later_one(outb
     [first] = await outbox.run(outbox.send_all.bind(["a"]), failing="a")
     go_on, second = outbox.stall("b"), await outbox.add(outbox.send_all.bind(["b"]))
     await outbox.began["b"].wait()
-    await outbox.queue.cancel(second)
+    await outbox.queue.cancel(second, force=False)
 
     await outbox.queue.retry(first)
 
@@ -275,7 +275,9 @@ async def test_a_shared_child_is_not_retried_together_with_an_outdated_parent(ou
     parent, _ = await outbox.run(outbox.send_all.bind(["k"], has_keys=True), "b", failing="k")
     [child] = (await outbox.queue.get_task(parent)).output_ids
 
-    await assert_refused(outbox.queue, outbox.queue.retry(child, dependents=True), "has completed")
+    await outbox.queue.retry(child)
+
+    assert (await outbox.queue.get_task(parent)).status == "failed"
 
 
 async def test_a_shared_child_of_an_outdated_parent_comes_back_for_a_current_one(outbox):
@@ -309,7 +311,7 @@ async def test_a_replay_warns_once_if_it_passes_a_failure_of_another_reason(outb
     outbox.failing = {"a"}
     caplog.clear()
 
-    result = await outbox.queue.replay(reason=DeadReason.ATTEMPTS)
+    result = await outbox.queue.replay(reason=DeadReason.ATTEMPTS, dependents=False)
 
     assert (result.replayed, result.refused) == (3, 0)
     [warning] = [text for text in caplog.messages if text.startswith("replay")]
