@@ -21,7 +21,7 @@ def record(task_id, *depends_on, **fields):
     """Make a record: waiting when it depends on something, else pending."""
     fields.setdefault("status", TaskStatus.WAITING if depends_on else TaskStatus.PENDING)
     fields.setdefault("created_at", EARLIER)
-    return StoredTask(id=task_id, type="work", depends_on=depends_on, **fields)
+    return StoredTask(id=task_id, depends_on=depends_on, **{"type": "work", **fields})
 
 
 class World:
