@@ -11,6 +11,7 @@ django.db:connection.dec_thread_sharing
 django.db:connection.get_connection_params
 django.db:connection.in_atomic_block
 django.db:connection.inc_thread_sharing
+django.db:connection.introspection.table_names
 django.db:connection.queries_log
 django.db:connection.run_on_commit
 django.db:connection.savepoint

@@ -65,9 +65,9 @@ def test_the_checks_of_sqlite_and_of_the_defaults(project):
         ("db.sqlite3", waits, {}, []),
         ("db.sqlite3", {"transaction_mode": "exclusive"}, {}, []),
         ("db.sqlite3", {}, {}, ['Add "transaction_mode": "IMMEDIATE"']),
-        ("db.sqlite3", {"transaction_mode": "DEFERRED"}, {"path": "a.db"}, ["W002"]),
+        ("db.sqlite3", {"transaction_mode": "DEFERRED"}, {"path": "a.db"}, ["E002"]),
         ("data/db.sqlite3", waits, {}, ['Add "path": "data/queue.sqlite3"']),
-        ("../db.sqlite3", {}, {}, ["W002", "W003"]),
+        ("../db.sqlite3", {}, {}, ["E002", "W003"]),
         ("data/db.sqlite3", waits, {"path": "queue.sqlite3"}, []),
         ("data/db.sqlite3", {}, {"shared": True}, ["E002"]),
         (f"{base}/db.sqlite3?mode=rwc", waits, {}, []),
@@ -194,13 +194,20 @@ def test_migrate_makes_the_schema_with_the_role_that_django_assumes(project, pos
     assert project.queue.get_tasks() == []
 
 
-def test_a_batched_function_below_the_task_of_django_gets_one_warning(project):
+def test_sqlite_without_a_transaction_mode_is_an_error(project):
+    """S31.12."""
+    project.configure("DATABASES['default']['OPTIONS'] = {}")
+
+    assert "(durable_queue.E002)" in project.manage("check", status=1).stderr
+
+
+def test_a_batched_function_below_the_task_of_django_is_refused(project):
     """S31.12."""
     project.append(
         "shop/tasks.py",
         "from durable_queue import batched\n@task\n@batched(50)\ndef index(pages: list[int]): pass",
     )
-    project.manage("migrate")
-    done = project.shell("tasks.index.enqueue(1); tasks.index.enqueue(2)")
 
-    assert (done.stderr + project.log()).count("'shop.tasks.index' has @batched below Django's @task") == 1
+    refusal = "shop.tasks.index cannot have @batched"
+    assert refusal in project.manage("check", status=1).stderr
+    assert refusal in project.shell("tasks.index.enqueue(1)", status=1).stderr

@@ -1,10 +1,12 @@
 """What a real worker runs: options, stored names, processes, schedules and signals."""
 
 import sys
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from durable_queue import TaskStatus, task
+from durable_queue import BlockingQueue, FakeQueueClock, TaskStatus, task
+from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.waiting import until
 from tests.integrations.web_frameworks.server import edit
 
@@ -221,6 +223,25 @@ def test_the_stored_schedules_follow_the_code(project):
     assert schedules()["tasks.tidy"] == before["tasks.tidy"]
     assert runs("views") == of_views
     assert "the schedule of shop.jobs.lost could not be updated" in project.log()
+
+
+@pytest.mark.parametrize("is_default", [True, False])
+def test_only_a_retention_of_the_user_frees_keys(project, is_default):
+    """S31.13."""
+    if not is_default:
+        project.configure("import datetime; OPTIONS['retention'] = datetime.timedelta(days=7)")
+    function = task(lambda: None, type="earlier")
+    storage = SqliteQueueStorage(project.folder / "queue.sqlite3")
+    clock = FakeQueueClock(datetime.now(UTC) - timedelta(days=8))
+    with BlockingQueue(storage, tasks=[function], clock=clock) as last_week:
+        keyed = last_week.enqueue(function.bind(), key="invoice 7")
+        plain = last_week.enqueue(function.bind())
+        last_week.wait_all([keyed, plain])
+
+    with project.serve("run_tasks"):
+        until(lambda: project.queue.get_task(plain) is None)
+
+    assert (project.queue.get_task(keyed) is not None) is is_default
 
 
 def test_in_development_an_enqueue_warns_once_if_no_worker_runs(project):
