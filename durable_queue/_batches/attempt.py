@@ -197,7 +197,7 @@ class BatchedAttempt(Attempt):
     def _would_fail_again(self) -> bool:
         """Whether a returned dict lacks the item, or a marker was refused. A retry would only repeat the effect."""
         if self._is_left_out:
-            return not self._was_cancelled
+            return not self._has_seen_request
         leader = None if self._call is None else self._call.leader
         return leader is not None and leader._backend.is_marker_refused
 
@@ -235,13 +235,17 @@ class BatchedAttempt(Attempt):
         return self._call is not None and self._call.is_stopped
 
     @property
-    def _was_cancelled(self) -> bool:
-        """Whether the function has seen a request to stop. It has no context, so it sees only a cancellation."""
-        return self._call is not None and self._call.is_cancelled
+    def _has_seen_request(self) -> bool:
+        """Whether the function has seen a request to stop."""
+        call = self._call
+        if call is None or call.leader is None:
+            return False
+        # A thread has no context to look at, unless its middleware has given it one.
+        return call.is_cancelled or call.leader._backend.has_read_request
 
     def _raise_if_given_up(self, value: object) -> None:
         # A result says that this item is finished, so another call would pay for it again.
-        self._backend.has_seen_request = self._was_cancelled and value is None
+        self._backend.has_seen_request = self._has_seen_request and value is None
         super()._raise_if_given_up(value)
 
     # Writing the outcome
