@@ -183,24 +183,7 @@ async def test_middleware_runs_once_for_a_call_of_tasks_with_equal_metadata(new_
 
 
 @memory_only
-@pytest.mark.parametrize("cause", ["the argument 'currency'", "the metadata 'request'"])
-async def test_many_calls_of_one_item_get_one_warning_with_the_cause(new_shop, caplog, cause):
-    """S35.3."""
-    shop = new_shop(9, queue={"middleware": [contextmanager(lambda context: (yield))]})
-    await shop.add([-1, -2], metadata={"request": "shared"} if "metadata" in cause else {})
-    for number in range(30):
-        arguments, metadata = (
-            ([f"secret {number}"], {}) if "argument" in cause else ([], {"request": str(number)})
-        )
-        await shop.add([number], *arguments, metadata=metadata)
-
-    assert len(await shop.run()) == 31
-    [warning] = caplog.messages
-    assert f"calls of the batched function 'price' have only one item, because {cause} differs" in warning
-
-
-@memory_only
-async def test_two_models_or_many_keys_of_a_rate_get_no_warning(new_shop, caplog):
+async def test_other_arguments_and_other_keys_of_a_rate_get_calls_of_their_own(new_shop):
     """S35.3."""
     shop = new_shop(9)
     shop.queue.add_rate_limit(
@@ -212,7 +195,6 @@ async def test_two_models_or_many_keys_of_a_rate_get_no_warning(new_shop, caplog
     await shop.queue.enqueue_all([shop.price.bind(100 * number, str(number)) for number in range(30)])
 
     assert len(await shop.run()) == 90
-    assert caplog.messages == []
 
 
 @memory_only
@@ -325,7 +307,7 @@ async def test_a_task_does_not_join_a_call_beside_an_earlier_one_with_its_key(ne
     shop = new_shop(2, queue={"max_concurrent_tasks": 2})
     old = await shop.queue.enqueue(shop.price.bind(1), deduplication_key="key")
     await shop.stall()
-    await shop.queue.cancel(old)
+    await shop.queue.cancel(old, force=False)
     await shop.queue.pause()
     await shop.add([2])
     await shop.queue.enqueue(shop.price.bind(3), deduplication_key="key")

@@ -16,7 +16,7 @@ from tests.core.engine.fault_support import RefusingMemory, ends_of, starts_of, 
 from tests.helpers.platforms import not_on_windows
 from tests.helpers.settling import settle
 from tests.helpers.unseen import unseen
-from tests.helpers.waiting import eventually
+from tests.helpers.waiting import eventually, until
 
 
 @memory_only
@@ -72,9 +72,9 @@ async def test_a_call_goes_on_while_one_task_wants_it(new_shop, clock, caplog):
     shop = new_shop(3)
     ids = await shop.add([1, 2, 3])
     await shop.stall()
-    await shop.queue.cancel(ids[0], force=True)
+    await shop.queue.cancel(ids[0])
     await shop.queue.hold(ids[1], interrupt=True)
-    await shop.queue.cancel(ids[2])
+    await shop.queue.cancel(ids[2], force=False)
     clock.advance(60)
 
     shop.may_return.set()
@@ -168,46 +168,88 @@ async def test_a_stop_requeues_the_tasks_of_a_call(new_shop):
 
 
 @memory_only
-@pytest.mark.parametrize("form", ["plain", "coroutine", "context from middleware"])
-async def test_a_call_that_outlasts_its_timeout_is_cached_unless_it_could_see_that(make_queue, clock, form):
-    """S35.10: a function that has seen the request may have returned a part of its work."""
-    began, may_return, contexts = threading.Event(), threading.Event(), []
-    outside = unseen((began, may_return, contexts))
+@pytest.mark.parametrize("answer", ["list", "dict"])
+@pytest.mark.parametrize("form", ["coroutine", "thread with a context from middleware"])
+@pytest.mark.parametrize(
+    ("cause", "status"), [("cancel", "cancelled"), ("stop", "pending"), ("timeout", "failed")]
+)
+async def test_the_finished_items_of_a_stopped_call_are_not_paid_for_again(
+    make_queue, clock, answer, form, cause, status
+):
+    """S35.7, S35.10: a result says that its item is finished. The other items are neither completed nor cached."""
+    calls, contexts = [], []
+    outside = unseen((calls, contexts))
 
-    def plain(numbers: list[int]) -> list[bool]:
-        began, may_return, contexts = outside()
-        began.set()
-        may_return.wait(60)
-        return [any(one.cancellation_requested for one in contexts)] * len(numbers)
+    def results(numbers):
+        finished = numbers[:2] if len(outside()[0]) == 1 else numbers
+        found = {number: 10 * number for number in finished}
+        return found if answer == "dict" else [found.get(number) for number in numbers]
 
-    async def coroutine(numbers: list[int]) -> list[bool]:
-        outside()[0].set()
-        with suppress(asyncio.CancelledError):
-            await asyncio.Event().wait()
-        return [True] * len(numbers)
+    def plain(numbers: list[int]):
+        calls, contexts = outside()
+        calls.append(numbers)
+        if len(calls) == 1:
+            until(lambda: contexts[0].cancellation_requested)
+        return results(numbers)
+
+    async def coroutine(numbers: list[int]):
+        outside()[0].append(numbers)
+        if len(outside()[0]) == 1:
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+        return results(numbers)
 
     @contextmanager
     def pass_on(context):
         contexts.append(context)
         yield
 
-    embed = task(batched(2)(coroutine if form == "coroutine" else plain), cache="arguments", timeout=5)
-    queue = make_queue(tasks=[embed], middleware=[pass_on] * form.endswith("middleware"))
-    ids = await queue.enqueue_all([embed.bind(1), embed.bind(2)])
+    embed = task(batched(4)(coroutine if form == "coroutine" else plain), cache="arguments", timeout=5)
+    queue = make_queue(tasks=[embed], middleware=[] if form == "coroutine" else [pass_on])
+    ids = await queue.enqueue_all([embed.bind(one) for one in (1, 2, 3, 4)], group="all")
+    await queue.start()
+    await eventually(lambda: calls)
+    await settle()
+
+    if cause == "cancel":
+        await queue.cancel_group("all")
+    elif cause == "timeout":
+        clock.advance(5)
+    await queue.stop(grace=0 if cause == "stop" else 60)
+
+    assert await statuses(queue, ids) == ["completed", "completed", status, status]
+    again = await queue.enqueue_all([embed.bind(one) for one in (1, 2, 3, 4)])
+    await queue.start()
+    assert [await queue.result(one) for one in again] == [10, 20, 30, 40]
+    assert calls == [[1, 2, 3, 4], [3, 4]]
+
+
+@memory_only
+async def test_a_thread_that_outlasts_its_timeout_is_cached(make_queue, clock):
+    """S35.10: it cannot have seen the request, so None is a result like any other."""
+    began, may_return = threading.Event(), threading.Event()
+    outside = unseen((began, may_return))
+
+    @task(cache="arguments", timeout=5)
+    @batched(2)
+    def look_up(numbers: list[int]) -> list[int | None]:
+        began, may_return = outside()
+        began.set()
+        may_return.wait(60)
+        return [10, None]
+
+    queue = make_queue(tasks=[look_up])
+    ids = await queue.enqueue_all([look_up.bind(1), look_up.bind(2)])
     await queue.start()
     await eventually(began.is_set)
     await settle()
     clock.advance(5)
     may_return.set()
-    assert [await queue.result(one) for one in ids] == [form != "plain"] * 2
-    began.clear()
-    again = await queue.enqueue_all([embed.bind(1), embed.bind(2)])
+    assert [await queue.result(one) for one in ids] == [10, None]
 
-    if form == "plain":
-        assert [one.skipped for one in await queue.wait_all(again)] == [True, True]
-    else:
-        await eventually(began.is_set)
-    await queue.stop(grace=0)
+    again = await queue.enqueue_all([look_up.bind(1), look_up.bind(2)])
+
+    assert [one.skipped for one in await queue.wait_all(again)] == [True, True]
 
 
 @memory_only
@@ -289,7 +331,7 @@ async def test_calls_are_full_beside_a_record_that_the_storage_refuses(new_shop,
 @memory_only
 async def test_a_stop_repeats_no_item_that_must_not_be_repeated(new_shop):
     """S35.7."""
-    shop = new_shop(3, rerun_interrupted=False)
+    shop = new_shop(3, rerun_interrupted=False, retries=2)
     ids = await shop.add(range(3))
     await shop.stall()
 

@@ -33,6 +33,8 @@ from tests.cache.in_a_queue.cached import (
 )
 from tests.core.engine.common import HOUR, MINUTE, assert_task, atomic_only, memory_only, tries
 from tests.helpers.platforms import needs_posix
+from tests.helpers.settling import settle
+from tests.helpers.unseen import unseen
 from tests.helpers.waiting import eventually
 
 
@@ -410,50 +412,65 @@ async def test_only_a_plain_return_is_remembered(program, watched, caplog, endin
 
 
 @memory_only
-@pytest.mark.parametrize("request_", ["cancel", "hold"])
-async def test_what_a_function_returns_after_a_cancel_is_not_remembered(program, watched, caplog, request_):
-    """S29.7: it may be a part of the result. A cancel gets no warning."""
+@pytest.mark.parametrize(
+    ("cause", "status"), [("cancel", "cancelled"), ("hold", "pending"), ("timeout", "failed")]
+)
+async def test_what_a_function_returns_after_it_has_seen_a_request_is_not_remembered(
+    program, watched, clock, caplog, cause, status
+):
+    """S29.7, S5.10: it may be a part of the result."""
 
     async def give_a_part(context):
-        try:
+        with suppress(asyncio.CancelledError):
             await context.wait_cancelled()
-        except asyncio.CancelledError:
-            return "part"
         return "part"
 
+    program.queue.register(act, timeout=HOUR, replace=True)
     record.action = give_a_part
     task_id = await program.queue.enqueue(act.bind())
     await eventually(lambda: record.calls)
 
-    await (
-        program.queue.cancel(task_id) if request_ == "cancel" else program.queue.hold(task_id, interrupt=True)
-    )
+    if cause == "timeout":
+        clock.advance(HOUR)
+    else:
+        await (
+            program.queue.cancel(task_id)
+            if cause == "cancel"
+            else program.queue.hold(task_id, interrupt=True)
+        )
     [task] = await program.finish(task_id)
 
-    assert (task.result, watched.entries) == ("part", [])
-    assert reasons_in(caplog) == (
-        [] if request_ == "cancel" else ["the call was asked to stop and may have returned early"]
-    )
+    assert (task.status.value, task.result, watched.entries, reasons_in(caplog)) == (status, None, [], [])
 
 
 @memory_only
-async def test_the_log_says_once_that_a_late_result_is_not_remembered(program, watched, clock, caplog):
-    """S29.7."""
+@pytest.mark.parametrize("cause", ["cancel", "timeout"])
+async def test_what_a_thread_returns_without_having_seen_the_request_is_remembered(make_queue, clock, cause):
+    """S29.7: it has done all its work."""
+    began, may_return = threading.Event(), threading.Event()
+    outside = unseen((began, may_return))
 
-    async def outlast_the_timeout(context):
-        with suppress(asyncio.CancelledError):
-            await asyncio.Event().wait()
-        return "late"
+    @task(cache="arguments", timeout=HOUR)
+    def transcribe() -> str:
+        began, may_return = outside()
+        began.set()
+        may_return.wait(60)
+        return "whole"
 
-    program.queue.register(act, timeout=HOUR, replace=True)
-    record.action = outlast_the_timeout
-    for calls in 1, 2:
-        task_id = await program.queue.enqueue(act.bind())
-        await eventually(lambda calls=calls: len(record.calls) == calls)
-        clock.advance(HOUR)
-        assert await program.queue.result(task_id) == "late"
+    async with make_queue(tasks=[transcribe]) as queue:
+        first = await queue.enqueue(transcribe.bind())
+        await eventually(began.is_set)
+        await settle()
+        if cause == "timeout":
+            clock.advance(HOUR)
+        else:
+            await queue.cancel(first)
+        may_return.set()
+        assert await queue.result(first) == "whole"
 
-    assert (watched.entries, reasons_in(caplog)) == ([], ["the call took longer than its timeout"])
+        again = await queue.wait(await queue.enqueue(transcribe.bind()))
+
+    assert (again.skipped, again.result) == (True, "whole")
 
 
 @memory_only

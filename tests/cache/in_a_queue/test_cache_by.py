@@ -11,6 +11,7 @@ import pytest
 
 from durable_queue import RateLimit, TaskContext, TaskStatus, task
 from durable_queue._cache.entries import results_in
+from durable_queue._core.engine.handlers.context import backend_of
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue.testing import run_until_idle
 from tests.core.engine.common import HOUR, assert_task, atomic_only, leave_running, tries
@@ -171,14 +172,8 @@ async def after_a_step(context):
     return "sent"
 
 
-async def after_a_stop(context):
-    with pytest.raises(asyncio.CancelledError):
-        await asyncio.Event().wait()
-    return "sent"
-
-
 async def after_a_request(context):
-    await context.wait_cancelled()
+    await eventually(lambda: backend_of(context).is_cancel_requested)
     return "sent"
 
 
@@ -186,20 +181,16 @@ async def hand_off(context):
     context.hand_off("job")
 
 
-@pytest.mark.parametrize("how", ["step", "timeout", "cancel", "hand-off"])
-async def test_every_call_that_completes_is_remembered(make_queue, start, clock, how):
+@pytest.mark.parametrize("how", ["step", "cancel", "hand-off"])
+async def test_every_call_that_completes_is_remembered(make_queue, start, how):
     """S29.22."""
-    body = {"step": after_a_step, "timeout": after_a_stop, "cancel": after_a_request, "hand-off": hand_off}[
-        how
-    ]
-    send = sender(body, retry_policy=tries(2), timeout=60)
+    body = {"step": after_a_step, "cancel": after_a_request, "hand-off": hand_off}[how]
+    send = sender(body, retry_policy=tries(2))
     async with make_queue(tasks=[send, same]) as queue:
         task_id = await queue.enqueue(send.bind(same.bind("ada").output))
         await eventually(lambda: calls)
-        if how == "timeout":
-            clock.advance(60)
-        elif how == "cancel":
-            await queue.cancel(task_id)
+        if how == "cancel":
+            await queue.cancel(task_id, force=False)
         elif how == "hand-off":
             await run_until_idle(queue)
             await queue.complete_hand_off(task_id, reference="job", result="sent")

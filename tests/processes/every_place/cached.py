@@ -84,12 +84,11 @@ def shout_twice(calls: str) -> str:
 
 @task(cache_by=lambda calls, address: (calls, address))
 def send(calls: str, address: str, go_on: str | None = None) -> str:
-    """With `go_on`, wait for that file or for a request to stop, and then return all the same."""
+    """With `go_on`, wait for that file, and never look for a request to stop."""
     _note(calls)
     if go_on is not None:
-        context = TaskContext.current()
-        context.report_progress(0, "has sent")
-        until(lambda: Path(go_on).exists() or context.cancellation_requested)
+        TaskContext.current().report_progress(0, "has sent")
+        until(Path(go_on).exists)
     return f"sent to {address}"
 
 

@@ -12,13 +12,14 @@ import sqlite3
 import sys
 import threading
 from collections import defaultdict
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import date, timedelta
 from pathlib import Path
 
 import attrs
 
 from durable_queue import BlockingQueue, DurableQueue, MemoryQueueStorage, RetryAfter, TaskCancelledError
+from durable_queue._core.engine.handlers.context import backend_of
 from durable_queue_sqlite import SqliteEffects, SqliteQueueStorage
 
 tenant = contextvars.ContextVar("tenant", default=None)
@@ -163,6 +164,51 @@ async def until_asked(context, wait, then, note=None):
     if then == "raise":
         context.raise_if_cancelled()
     return then or None
+
+
+async def _until_requested(context):
+    """Wait for a request to stop in a way that does not count as seeing it."""
+    context.report_progress(0, "waiting")
+    while not backend_of(context).is_cancel_requested:  # noqa: ASYNC110 - no event tells that
+        await asyncio.sleep(0.01)
+
+
+async def import_some(context, wait, way):
+    """Leave the work at a request to stop, and return a count as if it were done."""
+    with suppress(asyncio.CancelledError):
+        await wait(_until_requested(context))
+    if way == "flag":
+        return 1 if context.cancellation_requested else 100
+    try:
+        context.raise_if_cancelled()
+    except Exception:  # noqa: BLE001 - as a loop does that skips bad rows
+        return 1
+    return 100
+
+
+async def upload(context, wait, go_on):
+    """Never look for a request, and finish once one has come and a file exists."""
+    await wait(_until_requested(context))
+    while not os.access(go_on, os.F_OK):
+        await wait(asyncio.sleep(0.01))
+    return "uploaded"
+
+
+async def pay(context, wait, ledger, then):
+    """Note a payment. The first one is followed by the death of the process, an error or a wait for a reply."""
+    if _append(ledger, "paid\n") > 1:
+        return "paid again"
+    if then == "die":
+        os._exit(1)
+    if then == "wait":
+        await wait(_until_requested(context))
+    raise ChildProcessError
+
+
+def _append(path, line):
+    with Path(path).open("a") as file:
+        file.write(line)
+    return Path(path).read_text().count(line)
 
 
 def _touch(path):

@@ -11,6 +11,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from tests.dask.servers import Cluster
 from tests.helpers.waiting import until
 from tests.processes.every_place.cases import Case, as_coroutine, as_function
+from tests.processes.every_place.stopping import run_case, run_case_async
 
 LONG = timedelta(seconds=90)
 PLACES = ("coroutine", "thread", "process", "dask")
@@ -48,6 +49,20 @@ class Place:
     def enqueue(self, case, *arguments, **options):
         return self.queue.enqueue(Case(case.__name__, list(map(str, arguments))), group="test", **options)
 
+    def submit(self, form, case, *arguments, **options):
+        """Return the id of a case that runs as a "function" or as a "class", whose type has these options."""
+        if form == "class":
+            self.register(**options)
+            return self.enqueue(case, *arguments)
+        function = run_case_async if self.name == "coroutine" else run_case
+        self.queue.register(function, run_in=self.run_in, replace=True, **options)
+        return self.queue.enqueue(function.bind(Case(case.__name__, list(map(str, arguments)))), group="test")
+
+    def begun(self, task_id):
+        """Return the id of a task once it has reported progress."""
+        until(lambda: self.queue.progress_of(task_id))
+        return task_id
+
     def wait(self, task_id):
         return self.queue.wait(task_id, timeout=LONG)
 
@@ -57,9 +72,7 @@ class Place:
 
     def begin(self, case, *arguments, **options):
         """Return the id of a case once it has reported progress."""
-        task_id = self.enqueue(case, *arguments, **options)
-        until(lambda: self.queue.progress_of(task_id))
-        return task_id
+        return self.begun(self.enqueue(case, *arguments, **options))
 
 
 @pytest.fixture(scope="module")

@@ -7,6 +7,17 @@ from subprocess import CalledProcessError
 
 from durable_queue import TaskContext, task
 from durable_queue._core.engine.handlers.context import backend_of
+from tests.processes.every_place import cases
+
+
+@task
+def run_case(case: cases.Case) -> object:
+    return cases.as_function(case, TaskContext.current())
+
+
+@task
+async def run_case_async(case: cases.Case) -> object:
+    return await cases.as_coroutine(case, TaskContext.current())
 
 
 @task

@@ -220,7 +220,8 @@ def test_with_cache_by_a_call_that_returns_after_a_cancel_is_remembered(place, p
     first = program.queue.enqueue(program.bind(cached.send, "ada", str(program.go_on)), group="test")
     until(lambda: program.queue.progress_of(first))
 
-    program.queue.cancel(first)
+    program.queue.cancel(first, force=False)
+    program.go_on.touch()
 
     assert_task(place.wait(first), "completed")
     assert program.run(cached.send, "ada").skipped
@@ -266,7 +267,7 @@ def test_what_a_cancelled_call_returns_is_not_remembered(place, program):
     """S29.7."""
     task_id = program.begin_reading()
 
-    program.queue.cancel(task_id)
+    program.queue.cancel(task_id, force=False)
     place.wait(task_id)
     program.go_on.touch()
 

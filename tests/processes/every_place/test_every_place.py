@@ -235,27 +235,23 @@ def test_the_last_progress_comes_before_the_end(place):
     assert (last.fraction, last.message, type(end)) == (1, "part 100", TaskCompleted)
 
 
-def test_progress_in_percent_fails_nothing_and_gets_one_warning(place, caplog):
+def test_progress_in_percent_fails_nothing(place):
     """S15.1."""
     assert_task(place.run(cases.report_percent), "completed")
-    assert sum("has reported a progress above 2" in line for line in caplog.messages) == 1
 
 
 def test_wrong_progress_raises_in_the_handler(place):
     assert_task(place.run(cases.report_wrongly), "failed", error_type="ValueError")
 
 
-@pytest.mark.parametrize(
-    ("then", "completes_in"),
-    [("raise", []), ("", ["coroutine"]), ("result", ["coroutine", "thread", "process"])],
-)
-def test_a_handler_sees_a_cancellation(place, tmp_path, then, completes_in):
+@pytest.mark.parametrize("then", ["raise", "", "result"])
+def test_a_handler_sees_a_cancellation(place, tmp_path, then):
     """S6.1, S5.10, S21.7."""
     task_id = place.begin(cases.until_asked, then, tmp_path / "asked")
 
-    place.queue.cancel(task_id)
+    place.queue.cancel(task_id, force=False)
 
-    assert_task(place.wait(task_id), "completed" if place.name in completes_in else "cancelled")
+    assert_task(place.wait(task_id), "cancelled")
     until((tmp_path / "asked").exists)
 
 

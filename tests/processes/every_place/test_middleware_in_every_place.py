@@ -78,7 +78,7 @@ def test_middleware_sees_that_a_plain_function_has_given_up(place, tmp_path):
     """S25.2: or a session would commit half of the work."""
     task_id = place.begin(cases.until_asked, "", metadata={"notes": str(tmp_path / "notes")})
 
-    place.queue.cancel(task_id)
+    place.queue.cancel(task_id, force=False)
 
     assert_task(place.wait(task_id), "cancelled")
     assert (tmp_path / "notes").read_text().splitlines()[-1] == "outer sees TaskCancelledError"

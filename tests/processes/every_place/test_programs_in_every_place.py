@@ -72,7 +72,7 @@ def test_a_cancel_ends_the_program_and_the_task_does_not_complete(place, tool, m
     """S34.2: not even if the program exits with 0, and the function catches the error and returns a value."""
     task_id = begin(place, tool, manner, catches=catches)
 
-    place.queue.cancel(task_id)
+    place.queue.cancel(task_id, force=False)
 
     assert_task(place.wait(task_id), "cancelled")
     if place.name == "dask":

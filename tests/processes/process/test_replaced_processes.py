@@ -47,7 +47,7 @@ async def test_failed_and_cancelled_attempts_count_and_a_cached_result_does_not(
     assert await queue.result(await queue.enqueue(cached_pid.bind())) == first
     assert_task(await ended(queue, "fail", "decode"), "failed", error_type="UnicodeDecodeError")
     task_id, _ = await running(queue, "until_asked")
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
 
     assert await pid(queue) == first
     assert await pid(queue) == await pid(queue) != first
@@ -110,7 +110,7 @@ async def test_an_attempt_that_is_cancelled_while_it_waits_calls_nothing(exiting
     """S21.9."""
     task_id = await waiting_attempt(exiting)
 
-    await exiting.cancel(task_id)
+    await exiting.cancel(task_id, force=False)
     (tmp_path / "go").touch()
 
     assert_task(await exiting.wait(task_id), "cancelled")

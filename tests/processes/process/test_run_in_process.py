@@ -189,15 +189,17 @@ async def test_the_start_of_a_process_does_not_count_for_the_timeout(queue, cloc
 @needs_signals
 async def test_a_handler_outlives_sigterm_and_the_death_of_another(queue):
     """S21.2."""
-    task_id, process = await running(queue, "until_asked", "finished")
+    task_id, process = await running(queue, "until_asked")
     process.send_signal(signal.SIGTERM)
 
     dead = await ended(queue, "die")
 
     assert_task(dead, "failed", error_type="ChildProcessError")
     assert "signal 9 (SIGKILL)" in dead.last_failure.error
-    await queue.cancel(task_id)
-    assert await queue.result(task_id) == "finished"
+    await queue.cancel(task_id, force=False)
+    # Only a handler that is still alive can answer the request.
+    assert_task(await queue.wait(task_id), "cancelled", error_type="TaskCancelledError")
+    assert process.is_running()
 
 
 @needs_windows
@@ -209,7 +211,7 @@ async def test_a_handler_outlives_ctrl_break(queue):
 async def test_returning_nothing_after_the_request_to_end_is_not_a_completion(queue):
     """S21.4, S5.10."""
     task_id, process = await running(queue, "until_asked")
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
 
     assert_task(await queue.wait(task_id), "cancelled")
     assert (await ended(queue, "pid")).result == process.pid

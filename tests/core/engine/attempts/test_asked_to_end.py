@@ -1,12 +1,23 @@
 """What a handler's return means after it was asked to end (S5.10)."""
 
 import asyncio
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 
 import pytest
 
 from durable_queue import TaskStatus
-from tests.core.engine.common import GRACE, SECOND, begin_stop, memory_only, outcome, settle, submit
+from durable_queue.testing import MemoryEffects
+from tests.core.engine.common import (
+    GRACE,
+    SECOND,
+    assert_task,
+    begin_stop,
+    memory_only,
+    outcome,
+    settle,
+    submit,
+)
 
 pytestmark = memory_only
 
@@ -46,6 +57,19 @@ def waits(context):
     context.call(context.wait_cancelled())
 
 
+def counts(context):
+    """See the flag, and return how much is done."""
+    reads(context)
+    return 3
+
+
+def catches(context):
+    """Catch the way out by mistake, and return how much is done."""
+    with suppress(Exception):
+        leaves(context)
+    return 3
+
+
 def leaves(context):
     """Leave by the way that the queue offers."""
     await_request(context)
@@ -71,7 +95,7 @@ async def ended(queue, clock, ask, end):
     return await queue.get_task(task_id)
 
 
-@pytest.mark.parametrize("end", [reads, waits, leaves])
+@pytest.mark.parametrize("end", [reads, waits, leaves, counts, catches])
 @pytest.mark.parametrize(
     ("ask", "status", "error"),
     [
@@ -91,16 +115,36 @@ async def test_a_handler_that_ends_because_it_was_asked_has_not_finished(
 
 
 @pytest.mark.parametrize("ask", [stop, time_out, cancel])
-async def test_a_handler_that_returns_a_value_or_never_looked_has_finished(make_queue, clock, ask):
+async def test_a_handler_that_never_looked_has_finished(make_queue, clock, ask):
     """S5.10: what was done in spite of the request is done."""
+    assert (await ended(make_queue(), clock, ask, await_request)).status is TaskStatus.COMPLETED
 
-    def returns(context):
-        waits(context)
-        return "all parts are there"
 
-    for end in (returns, await_request):
-        record = await ended(make_queue(), clock, ask, end)
-        assert record.status is TaskStatus.COMPLETED
+@pytest.mark.parametrize("ask", [stop, time_out, cancel])
+async def test_a_handler_that_has_marked_its_effect_has_finished(make_queue, storage, clock, ask):
+    """S5.10."""
+
+    def marks(context):
+        reads(context)
+        MemoryEffects(storage).done(context, "paid")
+        return "paid"
+
+    assert_task(await ended(make_queue(), clock, ask, marks), "completed", result="paid")
+
+
+@pytest.mark.parametrize("ask", [stop, time_out, cancel])
+async def test_middleware_that_looks_does_not_undo_the_work_of_its_handler(make_queue, clock, ask):
+    """S5.10."""
+    seen = []
+
+    @contextmanager
+    def look(context):
+        yield
+        seen.append(context.cancellation_requested)
+
+    record = await ended(make_queue(middleware=[look]), clock, ask, await_request)
+
+    assert (record.status, seen) == (TaskStatus.COMPLETED, [True])
 
 
 async def test_a_handler_that_was_not_asked_goes_on(make_queue, clock):
@@ -116,11 +160,11 @@ async def test_a_handler_that_was_not_asked_goes_on(make_queue, clock):
     assert (await ended(make_queue(), clock, wait, work)).status is TaskStatus.COMPLETED
 
 
-async def test_a_coroutine_that_has_seen_the_request_and_returns_has_finished(queue):
-    """S5.10: a stop cancels a coroutine, so its return means that its work is done."""
+async def test_a_coroutine_that_has_seen_the_request_and_returns_has_not_finished(queue):
+    """S5.10."""
 
     async def work(task, context):
-        await queue.cancel(context.task_id)
+        await queue.cancel(context.task_id, force=False)
         await context.wait_cancelled()
 
-    assert (await outcome(queue, work)).status is TaskStatus.COMPLETED
+    assert (await outcome(queue, work)).status is TaskStatus.CANCELLED

@@ -64,16 +64,6 @@ def test_no_text_has_the_stored_number(caplog):
     assert str(STORED) not in repr([explained, record, record.retry_policy])
 
 
-def test_the_warning_about_stored_retries_has_no_number(caplog):
-    with BlockingQueue(MemoryQueueStorage(), tasks=[send]) as queue:
-        task_id = queue.enqueue(send.bind(1), retry_policy=RetryPolicy.none())
-        queue.drain()
-        queue.retry(task_id)
-        queue.drain()
-
-    assert "although endless retries are declared now" in caplog.text
-
-
 @pytest.fixture
 def stored(tmp_path):
     with BlockingQueue(tmp_path / "queue.db", tasks=[send], clock=FakeQueueClock()) as queue:

@@ -150,8 +150,8 @@ async def test_other_verbs_work_inside_a_handler(queue):
         await queue.cancel(child)
         await queue.delete(child)
         await queue.resume()
-        await queue.cancel(context.task_id)
+        await queue.cancel(context.task_id, force=False)
         own = await queue.get_task(context.task_id)
-        return [own.status.value, str(context.cancellation_requested), str(await queue.get_task(child))]
+        return [own.status.value, str(own.cancel_requested), str(await queue.get_task(child))]
 
     assert (await run(queue, work)).result == ["running", "True", "None"]

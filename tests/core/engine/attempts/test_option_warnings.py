@@ -1,10 +1,10 @@
-"""Warnings about retry options without an effect (S5.2), and about a task that spawns itself (S2.3)."""
+"""Retry options without an effect (S5.2), and the warning about a task that spawns itself (S2.3)."""
 
 import pytest
 
-from durable_queue import RetryPolicy, TaskCancelledError, TaskContext, task
-from tests.core.engine.common import HOUR, SECOND, memory_only, outcome, run_all, tries
-from tests.core.engine.handlers import fail, succeed
+from durable_queue import RetryPolicy, TaskContext, task
+from tests.core.engine.common import HOUR, SECOND, assert_task, memory_only, outcome, run_all, tries
+from tests.core.engine.handlers import fail
 from tests.helpers.support import Work
 
 pytestmark = memory_only
@@ -14,46 +14,51 @@ def count(caplog, words):
     return sum(words in message for message in caplog.messages)
 
 
-async def cancel_itself(task, context):
-    raise TaskCancelledError
-
-
 @pytest.mark.parametrize("option", ["retry_if", "retry_delay"])
-async def test_a_retry_option_without_retries_gets_one_warning(queue, caplog, option):
-    queue.register(Work, fail, **{option: lambda _: 1})
-    await queue.enqueue_all([Work(1), Work(2)])
-
-    await run_all(queue)
-
-    assert count(caplog, "has no retries") == 1
-
-
-async def test_an_exception_class_as_retry_if_gets_a_warning(queue, caplog):
+async def test_a_call_that_would_get_no_retry_is_refused_if_its_type_has_a_retry_option(queue, option):
     """S5.2."""
-    record = await outcome(queue, fail, retry_if=ConnectionError, retry_policy=tries(3))
+    queue.register(Work, fail, **{option: lambda _: 1})
 
-    assert (record.attempts, count(caplog, "is an exception class")) == (3, 1)
+    with pytest.raises(ValueError, match=f"has {option}, but this call would get no retry.*retries=0"):
+        await queue.enqueue_all([Work(1), Work(2)])
+
+    assert await queue.get_tasks() == []
 
 
 @pytest.mark.parametrize(
-    ("handler", "of_type", "of_task"),
+    ("classes", "attempts"),
     [
-        (succeed, {}, None),
-        (cancel_itself, {}, None),
-        (fail, {"retry_if": None}, None),
-        (fail, {"retries": 0}, None),
-        (fail, {"retries": 2}, RetryPolicy.none()),
-        (fail, {}, tries(2)),
+        (ConnectionError, 1),
+        (RuntimeError, 3),
+        (Exception, 3),
+        ((ConnectionError, KeyError), 1),
+        ((ConnectionError, RuntimeError), 3),
+        (ConnectionError | KeyError, 1),
+        (ConnectionError | RuntimeError, 3),
     ],
 )
-async def test_a_program_that_has_chosen_its_retries_is_not_warned(queue, caplog, handler, of_type, of_task):
+async def test_retry_if_takes_exception_classes(queue, classes, attempts):
     """S5.2."""
-    queue.register(Work, handler, **{"retry_if": lambda _: True} | of_type)
-    await queue.enqueue(Work(), retry_policy=of_task)
+    assert (await outcome(queue, fail, retry_if=classes, retry_policy=tries(3))).attempts == attempts
+
+
+@pytest.mark.parametrize(
+    ("of_type", "of_task", "attempts"),
+    [
+        ({"retry_if": None}, None, 1),
+        ({"retries": 0}, None, 1),
+        ({"retries": 2}, RetryPolicy.none(), 1),
+        ({}, tries(2), 2),
+    ],
+)
+async def test_a_program_that_has_chosen_its_retries_is_not_refused(queue, of_type, of_task, attempts):
+    """S5.2."""
+    queue.register(Work, fail, **{"retry_if": lambda _: True} | of_type)
+    task_id = await queue.enqueue(Work(), retry_policy=of_task)
 
     await run_all(queue)
 
-    assert count(caplog, "has no retries") == 0
+    assert_task(await queue.get_task(task_id), "failed", attempts=attempts)
 
 
 @pytest.mark.parametrize(
@@ -73,37 +78,18 @@ async def test_a_retry_delay_that_raises_gets_one_warning(queue, caplog):
     assert "SECRET" not in caplog.text
 
 
-@pytest.mark.parametrize(
-    ("declared", "given", "warnings"),
-    [(tries(3), None, 1), (tries(3), tries(3), 0), (tries(1), None, 0), (None, None, 0)],
-)
-async def test_a_retried_task_with_fewer_attempts_than_are_now_declared_is_warned_of(
-    make_queue, caplog, declared, given, warnings
-):
+@pytest.mark.parametrize(("given", "attempts"), [(None, 1), (tries(2), 2)])
+async def test_a_retried_task_does_not_get_the_retries_that_are_now_declared(make_queue, given, attempts):
     """S6.3."""
     before, after = make_queue(), make_queue()
     task_id = (await outcome(before, fail)).id
     await before.stop()
-    after.register(Work, fail, retry_policy=declared)
+    after.register(Work, fail, retry_policy=tries(3))
 
     await after.retry(task_id, retry_policy=given)
     await run_all(after)
 
-    assert count(caplog, "retry(task_id, retry_policy=...)") == warnings
-
-
-async def test_a_call_with_fewer_retries_of_its_own_is_not_warned_of(queue, caplog):
-    """S6.3: not even after a postponement, which resets the attempts as a retry does."""
-    postpones = iter([True])
-
-    async def poll(task, context):
-        return context.postpone(delay=0) if next(postpones, False) else await fail(task, context)
-
-    queue.register(Work, poll, retries=3)
-    task_id = await queue.enqueue(Work(), retry_policy=RetryPolicy.none())
-    await queue.start()
-
-    assert ((await queue.wait(task_id)).status.value, count(caplog, "retry_policy=")) == ("failed", 0)
+    assert_task(await after.get_task(task_id), "failed", attempts=attempts)
 
 
 @pytest.mark.parametrize(

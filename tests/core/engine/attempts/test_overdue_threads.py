@@ -2,6 +2,7 @@
 
 from unittest.mock import patch
 
+from durable_queue._core.engine.handlers.context import backend_of
 from tests.core.engine.common import HOUR, assert_task, memory_only, started
 from tests.core.engine.handlers import Threaded
 from tests.helpers.support import Work
@@ -37,7 +38,7 @@ async def test_a_handler_that_ends_soon_after_its_timeout_gets_no_warning(queue,
     task_id = await started(queue, handler, timeout=HOUR)
 
     clock.advance(3 * HOUR)
-    await eventually(lambda: handler.contexts[0].cancellation_requested)
+    await eventually(lambda: backend_of(handler.contexts[0]).is_cancel_requested)
     clock.advance(3 * HOUR)
     assert "timeout" not in str(await queue.explain(task_id))
     handler.released.set()

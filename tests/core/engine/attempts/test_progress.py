@@ -179,18 +179,18 @@ async def test_what_is_no_progress_is_refused(queue, context, fraction, message,
 @memory_only
 @pytest.mark.parametrize("is_outside", [False, True], ids=["handler", "outside work"])
 @pytest.mark.parametrize(
-    ("fraction", "shown", "warnings"),
+    ("fraction", "shown"),
     [
-        (1.003, 1, 0),
-        (2, 1, 0),
-        (-9e18, 0, 0),
-        (Fraction(1, 4), 0.25, 0),
-        (Decimal("0.5"), 0.5, 0),
-        (40, 1, 1),
-        pytest.param(Fraction(10**400), 1, 1, id="too large for a float"),
+        (1.003, 1),
+        (2, 1),
+        (-9e18, 0),
+        (Fraction(1, 4), 0.25),
+        (Decimal("0.5"), 0.5),
+        (40, 1),
+        pytest.param(Fraction(10**400), 1, id="too large for a float"),
     ],
 )
-async def test_a_finite_number_is_clamped(queue, caplog, is_outside, fraction, shown, warnings):
+async def test_a_finite_number_is_clamped(queue, caplog, is_outside, fraction, shown):
     """S15.1, S15.2."""
 
     async def report(task, context):
@@ -205,7 +205,7 @@ async def test_a_finite_number_is_clamped(queue, caplog, is_outside, fraction, s
 
     latest = queue.progress_of(task_id).fraction
     assert (latest, type(latest)) == (shown, float)
-    assert ["has reported a progress above 2" in line for line in caplog.messages] == [True] * warnings
+    assert caplog.messages == []
 
 
 @memory_only

@@ -101,7 +101,7 @@ async def test_a_step_beside_one_that_gives_up_is_stored(queue):
 
     task_id = await submit(queue, handler)
     await eventually(began.is_set)
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
     await queue.wait(task_id)
 
     assert (await queue.explain(task_id)).steps == ("send",)

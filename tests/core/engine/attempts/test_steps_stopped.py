@@ -12,10 +12,8 @@ from tests.helpers.waiting import eventually
 pytestmark = memory_only
 
 
-@pytest.mark.parametrize(
-    ("result", "status"), [(None, "pending"), (object(), "failed")], ids=["none", "no JSON"]
-)
-async def test_a_step_that_gives_up_at_a_stop_is_not_done(queue, result, status):
+@pytest.mark.parametrize("result", [None, "half", object()], ids=["none", "a part", "no JSON"])
+async def test_a_step_that_gives_up_at_a_stop_is_not_done(queue, result):
     """S20.1, S5.10."""
     threaded = Threaded()
 
@@ -30,7 +28,7 @@ async def test_a_step_that_gives_up_at_a_stop_is_not_done(queue, result, status)
     threaded.released.set()
     await stopping
     explained = await queue.explain(task_id)
-    assert (str(explained.status), explained.steps) == (status, ())
+    assert (str(explained.status), explained.steps) == ("pending", ())
 
 
 @pytest.mark.parametrize("kind", ["plain", "has returned", "waits"])

@@ -7,10 +7,12 @@ from unittest.mock import Mock
 import pytest
 
 from durable_queue import TaskCancelledError, TaskRetryScheduled, TaskStarted, TaskStatus, TaskTimeoutError
+from durable_queue._core.engine.handlers.context import backend_of
 from durable_queue.testing import collect_events
 from tests.core.engine.common import DAY, NOW, SECOND, TICK, assert_task, memory_only, settle, started, tries
 from tests.core.engine.handlers import Handler, Threaded
 from tests.helpers.support import Work
+from tests.helpers.waiting import eventually
 
 LIMIT = 10 * SECOND
 
@@ -50,8 +52,8 @@ async def test_a_timeout_is_retried_like_any_error(queue, clock, handler):
 
 
 @pytest.mark.parametrize("cause", ["timeout", "force"])
-async def test_a_handler_that_swallows_its_cancellation_keeps_its_slot_and_completes(queue, clock, cause):
-    """S5.11: nothing else starts in its slot until it ends, and a normal return completes the task."""
+async def test_a_handler_that_swallows_its_cancellation_keeps_its_slot(queue, clock, cause):
+    """S5.11, S5.10: nothing else starts in its slot until it ends, and its return does not complete the task."""
     handler = Handler(swallows=1 if cause == "timeout" else 2)
     task_id = await started(queue, handler, timeout=LIMIT)
     second = await queue.enqueue(Work(2))
@@ -66,7 +68,7 @@ async def test_a_handler_that_swallows_its_cancellation_keeps_its_slot_and_compl
     assert_task(await queue.get_task(second), "pending")
 
     handler.released.set()
-    assert_task(await queue.wait(task_id), "completed", result="done")
+    assert_task(await queue.wait(task_id), "failed" if cause == "timeout" else "cancelled", result=None)
     assert_task(await queue.wait(second), "completed")
 
 
@@ -100,7 +102,7 @@ async def timed_out_thread(queue, clock, handler, **options):
     """Run a plain function past its time, let it go, and return the record."""
     task_id = await started(queue, handler, timeout=LIMIT, **options)
     clock.advance(LIMIT)
-    await handler.contexts[0].wait_cancelled()
+    await eventually(lambda: backend_of(handler.contexts[0]).is_cancel_requested)
     await settle()
     assert len(handler.contexts) == 1
     assert_task(await queue.get_task(task_id), "running")
@@ -110,7 +112,7 @@ async def timed_out_thread(queue, clock, handler, **options):
 
 @memory_only
 async def test_a_thread_past_its_time_completes_when_it_returns(queue, clock):
-    """S5.7: a plain function only sees the flag; a normal return still completes the task."""
+    """S5.7: a plain function that has not looked at the flag still completes the task."""
     record = await timed_out_thread(queue, clock, Threaded())
     assert_task(record, "completed", result="done", attempts=1)
 
@@ -186,7 +188,7 @@ async def test_a_free_slot_starts_no_retry_beside_an_overdue_attempt(make_queue,
     clock.advance(LIMIT)
     await handler.cancelled.wait()
     await settle()
+    assert handler.starts == 1
     handler.released.set()
 
-    assert_task(await queue.wait(task_id), "completed", attempts=1)
-    assert handler.starts == 1
+    assert_task(await queue.wait(task_id), "completed", attempts=2)

@@ -81,28 +81,31 @@ async def test_a_coroutine_function_that_never_saw_the_request_has_finished(make
 
     queue = make_queue(tasks=[unaware])
     task_id = await begin(queue, unaware.bind())
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
     go_on.set()
 
     assert_task(await queue.wait(task_id), "completed")
 
 
 @atomic_only
-@pytest.mark.parametrize(("reruns", "status"), [(True, "pending"), (False, "failed")])
+@pytest.mark.parametrize(
+    ("reruns", "of_queue", "status"),
+    [(True, None, "pending"), (False, True, "failed"), (None, False, "failed")],
+)
 async def test_the_record_tells_whether_an_unregistered_function_runs_again(
-    make_queue, caplog, reruns, status
+    make_queue, caplog, reruns, of_queue, status
 ):
-    """S16.7."""
+    """S16.7: but False on the queue holds, because whoever has enqueued the task may not have known of it."""
     first = make_queue()
     first.register(hang, rerun_interrupted=reruns)
     task_id = await begin(first, hang.bind())
     await crash(first)
 
-    second = make_queue(rerun_interrupted=not reruns)
+    second = make_queue(rerun_interrupted=of_queue)
     await second.start(paused=True)
 
     assert_task(await second.get_task(task_id), status, interruptions=1)
-    assert ("if its type is registered before the queue starts" in caplog.text) is not reruns
+    assert ("if its type is registered before the queue starts" in caplog.text) is (status == "failed")
 
 
 @memory_only

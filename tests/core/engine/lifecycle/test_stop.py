@@ -86,16 +86,17 @@ async def test_a_grace_cancels_and_puts_back_without_counting(queue, clock, hand
     assert_task(await queue.wait(task_id), "completed", attempts=1)
 
 
-async def test_a_handler_that_returns_in_the_last_second_completes(queue, clock):
-    """S7.11: a normal return after the cancellation completes the task, which was not interrupted then."""
+async def test_a_handler_that_swallows_its_cancellation_and_returns_is_put_back(queue, clock):
+    """S7.11, S5.10."""
     handler = Handler(swallows=1)
     task_id = await started(queue, handler)
     stopping = await begin_stop(queue, GRACE)
     clock.advance(GRACE)
     await handler.cancelled.wait()
     handler.released.set()
-    assert await stopping == []
-    assert_task(await queue.get_task(task_id), "completed", result="done", attempts=1)
+
+    assert await stopping == [task_id]
+    assert_task(await queue.get_task(task_id), "pending", result=None, attempts=0)
 
 
 @pytest.mark.parametrize("plain", [False, True])
@@ -174,7 +175,7 @@ async def test_a_requested_cancellation_wins_over_putting_back(queue, handler):
     """S7.11: a task whose cancellation was requested is cancelled instead of put back, with its dependents."""
     task_id = await started(queue, handler)
     dependent = await queue.enqueue(Work(2), depends_on=[task_id])
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
     assert await queue.stop(grace=NOW) == [task_id]
     assert await statuses(queue, [task_id, dependent]) == ["cancelled", "cancelled"]
 

@@ -1,4 +1,4 @@
-"""A stop that meets a task function with ``rerun_interrupted=False`` (S7.11).
+"""A stop or a crash that meets a task with ``rerun_interrupted=False`` (S7.2, S7.11).
 
 `tests/processes/every_place` has the usual cases in every place.
 """
@@ -10,8 +10,9 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from durable_queue import TaskCancelledError, TaskContext, task
-from durable_queue.testing import MemoryEffects
+from durable_queue.testing import MemoryEffects, crash
 from tests.core.engine.common import GRACE, HOUR, assert_task, begin_stop, memory_only, settle, started, tries
+from tests.helpers.support import Work
 from tests.helpers.waiting import eventually
 
 
@@ -147,14 +148,31 @@ async def test_a_coroutine_that_is_cancelled_after_a_step_gets_no_advice(queue, 
     assert (await queue.get_task(task_id)).last_failure.error.endswith("its queue was stopped")
 
 
-async def test_the_policy_decides_on_a_retry_as_after_a_crash(queue, clock):
-    """S7.11, S7.2: `retry_if` is not asked."""
-    task_id = await begin(queue, hang, retry_policy=tries(2, HOUR), retry_if=lambda error: False)
+@pytest.mark.parametrize("cause", ["stop", "crash"])
+@pytest.mark.parametrize("form", ["function", "class"])
+@pytest.mark.parametrize("said_by", ["type", "queue"])
+async def test_no_retry_repeats_an_interrupted_task(make_queue, clock, handler, cause, form, said_by):
+    """S7.2, S7.11: only `retry` runs it again."""
+    once, function = {"rerun_interrupted": False}, task(hang)
 
-    assert await stop(queue, clock) == [task_id]
+    def new_queue():
+        queue = make_queue(**once if said_by == "queue" else {})
+        options = {"retry_policy": tries(3), **(once if said_by == "type" else {})}
+        queue.register(*([function] if form == "function" else [Work, handler]), **options)
+        return queue
 
-    due = clock.now() + HOUR
-    assert_task(await queue.get_task(task_id), "retryScheduled", attempts=1, next_attempt_at=due)
+    first, second = new_queue(), new_queue()
+    task_id = await first.enqueue(function.bind() if form == "function" else Work())
+    await first.start()
+    await eventually(lambda: first.get_task(task_id), lambda record: record.attempts)
+    await settle()
+
+    await (stop(first, clock) if cause == "stop" else crash(first))
+    await second.start(paused=True)
+
+    assert_task(await second.get_task(task_id), "failed", error_type="TaskInterruptedError")
+    await second.retry(task_id)
+    assert_task(await second.get_task(task_id), "pending")
 
 
 @memory_only
@@ -193,7 +211,7 @@ async def test_a_marked_effect_completes_the_task(queue, storage, clock):
 async def test_a_request_to_cancel_still_cancels(queue, clock):
     """S7.11."""
     task_id = await begin(queue, hang)
-    await queue.cancel(task_id)
+    await queue.cancel(task_id, force=False)
 
     await stop(queue, clock)
 
@@ -201,10 +219,13 @@ async def test_a_request_to_cancel_still_cancels(queue, clock):
 
 
 @memory_only
-async def test_the_task_of_a_class_is_requeued(queue, clock, handler):
-    """S7.11."""
-    task_id = await started(queue, handler, rerun_interrupted=False)
+@pytest.mark.parametrize(("reruns", "status"), [(None, "retryScheduled"), (False, "failed")])
+async def test_the_record_of_a_class_tells_a_queue_without_its_type(make_queue, handler, reruns, status):
+    """S7.2, S16.7: where the option is left out, a crash is a failed attempt like any other."""
+    first, second = make_queue(), make_queue()
+    task_id = await started(first, handler, rerun_interrupted=reruns, retry_policy=tries(2, HOUR))
+    await crash(first)
 
-    await stop(queue, clock)
+    await second.start(paused=True)
 
-    assert_task(await queue.get_task(task_id), "pending", attempts=0)
+    assert_task(await second.get_task(task_id), status, attempts=1)

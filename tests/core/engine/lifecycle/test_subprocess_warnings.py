@@ -96,19 +96,25 @@ def test_ctrl_c_does_not_repeat_a_task_whose_program_has_an_accepted_status():
 
 
 @needs_posix
-def test_a_path_that_is_returned_after_sigterm_completes_its_task_without_a_warning(caplog):
-    """S30.8: only Ctrl+C has an uncached call repeated."""
+@pytest.mark.parametrize(
+    ("result", "reruns", "count"), [(Path("film"), None, 2), (Path("film"), False, 1), (None, None, 1)]
+)
+def test_after_sigterm_only_a_call_that_returns_a_path_is_repeated(result, reruns, count):
+    """S30.8: and not if it must not run twice."""
+    calls = []
 
-    @task
-    def convert() -> Path:
-        subprocess.run(["true"], check=True)
-        engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=False)
-        return Path("film")
+    @task(rerun_interrupted=reruns)
+    def convert() -> Path | None:
+        if not calls:
+            subprocess.run(["true"], check=True)
+            engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=False)
+        calls.append(1)
+        return result
 
     with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
-        assert_task(queue.wait(queue.enqueue(convert.bind())), "completed", attempts=1, attempts_reset=False)
+        assert_task(queue.wait(queue.enqueue(convert.bind())), "completed", attempts=1)
 
-    assert caplog.messages == []
+    assert len(calls) == count
 
 
 @needs_posix

@@ -263,23 +263,6 @@ async def test_a_function_without_retries_fails_with_a_warning_and_still_pauses(
 
 
 @memory_only
-@pytest.mark.parametrize("error", [RetryAfter(0), OSError()])
-@pytest.mark.parametrize("reruns", [None, False])
-async def test_the_advice_to_add_retries_names_its_price(make_queue, caplog, error, reruns):
-    """S14.17."""
-
-    @task(rerun_interrupted=reruns, retry_delay=1)
-    async def pay() -> None:
-        raise error
-
-    async with make_queue(tasks=[pay]) as queue:
-        await queue.wait(await queue.enqueue(pay.bind()))
-
-    [advice] = [line for line in caplog.messages if "add retries=" in line]
-    assert ("a crash then repeats it" in advice) == (reruns is False)
-
-
-@memory_only
 async def test_the_last_attempt_fails_without_that_warning(queue, caplog):
     """S14.17."""
     assert_task(await outcome(queue, raising(RetryAfter(0)), retries=1), "failed", attempts=2)
