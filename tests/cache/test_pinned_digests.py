@@ -90,6 +90,7 @@ def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):
 
 
 @pytest.mark.medium
+@pytest.mark.real_query_timeout
 def test_the_objects_of_the_library_have_the_digests_of_0_9_0(monkeypatch):
     """S29.20: a digest must not change because a class or function of the library has moved."""
     monkeypatch.syspath_prepend(PINNED)

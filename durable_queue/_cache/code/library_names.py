@@ -72,6 +72,14 @@ _NAMES_OF_0_9_0 = {
 }
 _STORED_MODULES = {name: module for module, names in _NAMES_OF_0_9_0.items() for name in names.split()}
 
+_LATER_FIELDS = {"StoredTask": ("is_reserve", "graph_digest")}
+"""The fields that a class has gained since 0.9.0. They would change the digest of each of its instances."""
+
+
+def later_fields(module: str, qualified_name: str) -> tuple[str, ...]:
+    """Return the fields of a class that a digest leaves out."""
+    return _LATER_FIELDS.get(qualified_name, ()) if module.partition(".")[0] in OUR_PACKAGES else ()
+
 
 def module_in_digests(module: str, qualified_name: str) -> str:
     """Return what a digest has for the module of a class or a function."""

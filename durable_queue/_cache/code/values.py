@@ -38,6 +38,7 @@ from durable_queue._cache.code.definitions import (
     named_in,
 )
 from durable_queue._cache.code.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
+from durable_queue._cache.code.library_names import later_fields
 from durable_queue._cache.code.scope import Scope
 from durable_queue._core.functions.calls import Declaration
 from durable_queue._core.util.objects import (
@@ -50,6 +51,7 @@ from durable_queue._core.util.objects import (
     loaded,
     module_name,
     module_of,
+    name_of,
 )
 
 _SCALARS = frozenset({NoneType, bool, int, float, complex, str, bytes})
@@ -218,10 +220,11 @@ class Describer:
         elif is_a(value, PurePath):
             names = [name for name in attributes if not name.startswith("_")]
         elif self._is_record(kind):
+            left_out = _NO_DATA.union(later_fields(module_of(kind), name_of(kind)))
             names = [
                 name
                 for name in attributes
-                if name not in _NO_DATA and not self._is_lazy_client(kind, name, attributes[name])
+                if name not in left_out and not self._is_lazy_client(kind, name, attributes[name])
             ]
         elif _is_wrapper(value, attributes) or self._counts_as_function(value, attributes):
             names = [
