@@ -48,7 +48,7 @@ def test_a_handler_that_returns_a_part_at_its_timeout_has_timed_out(place, form,
 
 @only_in("coroutine", "thread")
 @pytest.mark.parametrize("way", ["flag", "except Exception"])
-@pytest.mark.parametrize("cause", ["stop", "cancel", "timeout"])
+@pytest.mark.parametrize("cause", ["stop", "cancel", pytest.param("timeout", marks=pytest.mark.slow)])
 def test_a_step_that_returns_a_part_is_not_stored(place, cause, way):
     """S20.1: the next attempt calls it again, and gets its whole result."""
     calls = []
@@ -132,6 +132,7 @@ def test_a_cancel_interrupts_unless_it_only_asks(place, tmp_path, request, metho
     assert_task(queue.get_task(publish), "cancelled", attempts=0)
 
 
+@pytest.mark.medium
 @only_in("coroutine", "process")
 @both_methods
 def test_a_cancel_interrupts_a_handler_that_an_earlier_one_has_only_asked(place, tmp_path, method):

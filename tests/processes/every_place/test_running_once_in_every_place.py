@@ -66,6 +66,7 @@ def test_a_handler_that_sees_a_stop_and_gives_up_is_requeued(place, form, then):
     assert_task(place.queue.get_task(task_id), "pending", attempts=0)
 
 
+@pytest.mark.medium
 @only_in("process")
 @both_forms
 @pytest.mark.parametrize(("reruns", "status", "payments"), [(None, "failed", 1), (True, "completed", 2)])
