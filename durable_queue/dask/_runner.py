@@ -60,8 +60,13 @@ class DaskRunner(Runner):
 
         Raises:
             TypeError: the handler or a middleware cannot be pickled.
-            ValueError: this runner serves another queue.
+            ValueError: this runner serves another queue, or the type has ``rerun_interrupted=False``.
         """
+        if task_type.rerun_interrupted is False:
+            raise ValueError(
+                f"{task_type.name!r} has rerun_interrupted=False, but Dask repeats the calls of a worker that is lost; "
+                'give it run_in="process", or rerun_interrupted=True if it is safe to repeat'
+            )
         parts = {f"middleware {name_of(one)}": one for one in host.hooks.middleware}
         for what, function in {"handler": task_type.handler, **parts}.items():
             try:

@@ -16,16 +16,19 @@ file. Neither file is written while the other is locked.
 import logging
 import sqlite3
 import time
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from itertools import batched
 from pathlib import Path
+from typing import Any
 from uuid import uuid7
 
 from django.db import connections
 
 from durable_queue import BlockingQueue, StorageError
-from durable_queue.errors import CorruptRecordError, EncryptionError
+from durable_queue._core.rules.takeover import CancelledKeysError
+from durable_queue.errors import CorruptRecordError, EncryptionError, QueueInUseError, QueueStateError
 from durable_queue.submission import Submission, Submitter
 from durable_queue_sqlite import SqliteEnqueuer
 
@@ -64,6 +67,7 @@ class Outbox:
     def __init__(self, database: str, queue: BlockingQueue, path: Path) -> None:
         self._database = database
         self._queue = queue
+        self._submitter = Submitter(queue.asynchronous)
         self._path = path
         self._delivered_up_to = 0
 
@@ -125,29 +129,42 @@ class Outbox:
     def _store(self, calls: Mapping[str, Submission[str] | str]) -> dict[str, Exception]:
         refused: dict[str, Exception] = {}
         for some in batched(calls.items(), _CALLS_PER_WRITE, strict=False):
-            with self._writing() as file:
-                for token, call in some:
-                    is_new = not file.execute(
-                        "SELECT 1 FROM django_receipts WHERE token = ?", [token]
-                    ).fetchall()
-                    file.execute("REPLACE INTO django_receipts VALUES (?, ?)", [token, time.time()])
-                    if is_new and (error := self._store_one(file, call)):
-                        refused[token] = error
+            left = deque(some)
+            while left:
+                with self._writing() as file:
+                    takeover = self._store_some(file, left, refused)
+                if takeover is not None:
+                    self._take_key_over(*takeover, refused)
         return refused
 
-    def _store_one(self, file: sqlite3.Connection, call: Submission[str] | str) -> Exception | None:
-        """Store a call, or return the error with which the queue refuses it for good."""
-        submission = Submitter(self._queue.asynchronous).from_text(call) if isinstance(call, str) else call
-        try:
-            SqliteEnqueuer(file, self._queue).store(submission)
-        except Exception as error:
-            if isinstance(error, StorageError | EncryptionError) and not isinstance(
-                error, CorruptRecordError
-            ):
-                raise
-            log_lost(submission, error)
-            return error
+    def _store_some(
+        self,
+        file: sqlite3.Connection,
+        left: deque[tuple[str, Submission[str] | str]],
+        refused: dict[str, Exception],
+    ) -> tuple[str, Submission[Any]] | None:
+        """Store calls, up to one that replaces a cancelled task. Only the queue can store that one, so return it."""
+        while left:
+            token, call = left.popleft()
+            if not file.execute("SELECT 1 FROM django_receipts WHERE token = ?", [token]).fetchall():
+                submission = self._submitter.from_text(call) if isinstance(call, str) else call
+                try:
+                    SqliteEnqueuer(file, self._queue).store(submission)
+                except CancelledKeysError:
+                    return token, submission
+                except Exception as error:  # noqa: BLE001 - `_note_refusal` raises it unless it is final
+                    _note_refusal(token, submission, error, refused)
+            _add_receipt(file, token)
         return None
+
+    def _take_key_over(self, token: str, submission: Submission[Any], refused: dict[str, Exception]) -> None:
+        # After a crash before the receipt, the key keeps the call from being stored twice.
+        try:
+            self._queue.call(self._submitter.store(submission))
+        except Exception as error:  # noqa: BLE001 - as above
+            _note_refusal(token, submission, error, refused)
+        with self._writing() as file:
+            _add_receipt(file, token)
 
     @contextmanager
     def _writing(self) -> Iterator[sqlite3.Connection]:
@@ -159,6 +176,21 @@ class Outbox:
             with file:
                 file.execute("BEGIN IMMEDIATE")
                 yield file
+
+
+def _add_receipt(file: sqlite3.Connection, token: str) -> None:
+    file.execute("REPLACE INTO django_receipts VALUES (?, ?)", [token, time.time()])
+
+
+def _note_refusal(
+    token: str, submission: Submission[Any], error: Exception, refused: dict[str, Exception]
+) -> None:
+    """Log and keep the error with which the queue refuses a call for good. Raise one that may pass."""
+    may_pass = isinstance(error, StorageError | EncryptionError | QueueInUseError | QueueStateError)
+    if may_pass and not isinstance(error, CorruptRecordError):
+        raise error
+    log_lost(submission, error)
+    refused[token] = error
 
 
 def log_lost(submission: Submission[object], error: Exception) -> None:

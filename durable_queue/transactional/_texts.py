@@ -6,7 +6,7 @@ from datetime import datetime
 
 from durable_queue._core.errors import DecryptionError
 from durable_queue._core.model.tasks import StoredTask
-from durable_queue._core.rules.admission import Draft
+from durable_queue._core.rules.drafts import Draft
 from durable_queue._core.rules.turns import Turn
 lazy from durable_queue.encryption._cipher import Cipher, Place
 

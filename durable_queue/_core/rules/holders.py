@@ -1,6 +1,6 @@
 """What becomes of the drafts of one enqueue that have a key of either kind (S2.3, S2.10, S22.6)."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Set
 from functools import partial
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
@@ -16,6 +16,7 @@ lazy from durable_queue._core.rules.takeover import CancelledKeysError, gives_wa
 MOST_PREDECESSORS = 16
 """Behind how many holders of its key a successor is put. The nearest may be cancelled while the others go on."""
 
+_MOST_LINES = 1000
 _NOT_STORED = frozenset({None})
 _MAY_BE_CANCELLED = (TaskStatus.CANCELLED, TaskStatus.RUNNING)
 
@@ -72,7 +73,8 @@ class Holders:
             is_untouched = not (was_claimed(first) or first.takes_outputs or first.attempts_reset)
             return is_untouched and is_same_work(first) and not is_expired(first, self._tx.now)
 
-        stored = await find_holders(self._tx, key, self._access, suffices=suffices)
+        stored = await self._end_of_line(key, _dependencies_of(draft, id_of), is_same_work)
+        stored = stored or await find_holders(self._tx, key, self._access, suffices=suffices)
         holder = next(filter(is_same_work, reversed(stored)), None)
         if holder and await will_do_the_work(
             self._tx, holder, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
@@ -84,8 +86,35 @@ class Holders:
         before = stored if draft.is_input else stored + new
         if before:
             record = as_successor(self._tx, record, [one.id for one in before[-MOST_PREDECESSORS:]])
+        if len(stored) >= MOST_PREDECESSORS:
+            _note_end(self._tx.storage.line_ends, key, record.id)
         new.append(record)
         return record.id, record
+
+    async def _end_of_line(
+        self, key: str, dependencies: Set[str], is_same_work: Callable[[StoredTask], bool]
+    ) -> list[StoredTask]:
+        """Return the last holders of a long line, if this queue knows them and no other can stand for the call.
+
+        Each call with another dependency joins the line, and a walk from its beginning would make that quadratic.
+        """
+        tx = self._tx
+        if (last_id := tx.storage.line_ends.get(key)) is None:
+            return []
+        last = (await tx.get_many([last_id])).get(last_id)
+        if last is None or last.status is not TaskStatus.WAITING or is_expired(last, tx.now):
+            return []
+
+        async def has_holder_behind(task_id: str) -> bool:
+            return any(one.deduplication_key == key for one in await tx.dependents_of([task_id], without=()))
+
+        if await has_holder_behind(last.id):
+            return []
+        # A holder that stands for the call would have each of its dependencies.
+        if not is_same_work(last) and all([await has_holder_behind(one) for one in dependencies]):
+            return []
+        before = (await tx.get_many(last.depends_on)).values()
+        return [*(one for one in before if one.deduplication_key == key and not one.status.is_terminal), last]
 
     async def _take_id(self, draft: Draft, record: StoredTask) -> StoredTask | None:
         """Return the record to store for a draft with a `key`, or None if another task keeps that key."""
@@ -139,11 +168,22 @@ class Holders:
         return {id_: states[id_] for id_ in ids if id_ in states and states[id_].is_set_aside}
 
 
+def _note_end(line_ends: dict[str, str], key: str, task_id: str) -> None:
+    if len(line_ends) >= _MOST_LINES:
+        line_ends.clear()
+    line_ends[key] = task_id
+
+
+def _dependencies_of(draft: Draft, id_of: Mapping[str, str]) -> set[str]:
+    """Return the ids in the `depends_on` of a draft, apart from its inputs."""
+    return {id_of.get(one, one) for one in set(draft.record.depends_on).difference(draft.outputs)}
+
+
 def _is_same_work(draft: Draft, id_of: Mapping[str, str], holder: StoredTask) -> bool:
-    """Whether a holder has the function of a draft, and waits for all that the draft does, apart from its inputs."""
+    """Whether a holder has the function of a draft, and each of its dependencies."""
     if holder.type != draft.record.type:
         return False
-    wanted = {id_of.get(one, one) for one in set(draft.record.depends_on).difference(draft.outputs)}
+    wanted = _dependencies_of(draft, id_of)
     # A holder from the same call still has names in the place of ids.
     return not wanted or wanted.issubset(id_of.get(one, one) for one in holder.depends_on)
 

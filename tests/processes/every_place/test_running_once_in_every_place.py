@@ -80,19 +80,13 @@ def test_the_death_of_its_process_is_final(place, form, ledger, reruns, status, 
 
 @only_in("dask")
 @both_forms
-def test_the_loss_of_its_cluster_is_final(place, form, ledger):
-    """S7.2, S21.6."""
-    task_id = place.begun(pay(place, form, ledger, "wait"))
-
-    place.queue.stop()
-    place.cluster.kill_all()
-    place.cluster.start(1)
-    place.queue.start()
-
-    assert_task(place.wait(task_id), "failed", attempts=1, error_type="HandOffError")
-    assert ledger.read_text() == "paid\n"
+def test_a_cluster_is_refused_because_it_repeats_calls(place, form, ledger):
+    """S21.6."""
+    with pytest.raises(ValueError, match="Dask repeats the calls"):
+        pay(place, form, ledger, "wait")
 
 
+@only_in("coroutine", "thread", "process")
 @both_forms
 def test_an_error_of_the_handler_is_still_retried(place, form, ledger):
     """S7.2: also if it has the class by which the queue tells the death of a process."""

@@ -103,6 +103,33 @@ async def test_a_parent_with_in_order_that_was_passed_does_not_block_the_retry_o
     assert await statuses(queue, login, report, parent) == ["completed", "completed", "failed"]
 
 
+@memory_only
+async def test_a_replay_reads_the_children_of_a_wide_parent_a_few_times(make_queue, flaky, monkeypatch):
+    is_down, read, get_many = True, [], flaky.get_many
+
+    @task
+    async def part() -> None:
+        if is_down:
+            raise ConnectionError
+
+    @task
+    async def wide() -> list[None]:
+        return [part.bind().output for _ in range(100)]
+
+    queue = make_queue(storage=flaky, tasks=[part, wide])
+    parent = await queue.enqueue(wide.bind())
+    await run_all(queue)
+    await queue.pause()
+    monkeypatch.setattr(flaky, "get_many", lambda ids: read.extend(ids) or get_many(ids))
+
+    await queue.replay(reason=DeadReason.ATTEMPTS)
+
+    assert len(read) < 1000
+    is_down = False
+    await queue.resume()
+    assert await statuses(queue, parent) == ["completed"]
+
+
 @atomic_only
 async def test_an_outdated_task_is_neither_listed_nor_retried(queue):
     """S6.16, S16.9."""

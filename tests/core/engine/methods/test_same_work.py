@@ -91,6 +91,22 @@ async def test_two_functions_with_one_key_in_one_call_both_run(queue, ran):
     assert ran == [Work(), Other()]
 
 
+async def test_a_long_line_of_successors_is_not_read_for_each_call(make_queue, flaky, note, monkeypatch):
+    queue = make_queue(storage=flaky, work=note, other=note)
+    loads = await queue.enqueue_all([Other()] * 60)
+    reports = [await queue.enqueue(Work(), depends_on=[one], deduplication_key="k") for one in loads[:-1]]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(flaky, "find_active_by_deduplication_key", None)
+        reports.append(await queue.enqueue(Work(), depends_on=loads[-1:], deduplication_key="k"))
+
+    assert reports[-2] in (await queue.get_task(reports[-1])).depends_on
+    for index in 0, 30, 59:
+        assert await queue.enqueue(Work(), depends_on=[loads[index]], deduplication_key="k") == reports[index]
+    await run_all(queue)
+    assert (await queue.counts())["completed"] == 120
+
+
 @task
 async def double(n: int) -> int:
     return 2 * n
