@@ -47,6 +47,28 @@ def test_a_failure_still_stops_a_strict_order(call, release):
     assert call("this", "strict", "work") == ["next", "later"]
 
 
+@pytest.mark.parametrize("finishing_release", ["this", pytest.param("0.9.0", marks=pytest.mark.long)])
+def test_tasks_of_0_9_0_end_as_they_would_have_under_its_defaults(call, finishing_release):
+    """S2.3, S2.10, S2.13, S19.4, S22.6, S32.1, S32.10: in 0.9.0, ``in_order=True`` went on after a failure."""
+    ids = call("0.9.0", "keyed", "store")
+    call("0.9.0", "keyed", "die_in_requests")
+
+    calls = call(finishing_release, "keyed", "click_again", "enqueue_with_keys", "work")
+    later_calls = call(finishing_release, "keyed", "cancel_holder", "work")
+
+    completed = ["behind True", "holder", "keyed", "first node", "second node"]
+    failed = ["bad front of True", "bad front of strict"]
+    cancelled = ["handed off", "keyed and cancelled", "unwanted", "dependent of unwanted", "member"]
+    assert (sorted(calls), later_calls) == (sorted(completed + failed), ["successor"])
+    assert call(finishing_release, "keyed", "enqueue_with_keys") == ids
+    assert call(finishing_release, "keyed", "statuses") == {
+        **dict.fromkeys([*completed, "successor"], "completed"),
+        **dict.fromkeys(failed, "failed"),
+        **dict.fromkeys(cancelled, "cancelled"),
+        "behind strict": "waiting",
+    }
+
+
 @pytest.mark.parametrize("release", since("0.7.0"))
 def test_an_order_goes_on_from_a_front_in_any_state(call, release):
     """S32.1, C21.1."""
