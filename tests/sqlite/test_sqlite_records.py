@@ -36,6 +36,8 @@ FULL = full_task(
     has_ordered_owner=True,
     in_order=True,
     is_strict=True,
+    is_reserve=True,
+    graph_digest="0",
     **dict.fromkeys(["turn", "behind", "outlasts", "held_spawns"], frozenset({"ü", "a"})),
     payload_facts='{".ü":{"unset":["a"]}}',
     result_facts='{"makers":["load"]}',
