@@ -137,21 +137,35 @@ def test_the_cancel_of_a_task_that_a_failure_has_ended_lasts(cli, service, is_co
     assert states() == {"dump": "completed", "upload": "pending", "prune": "cancelled"}
 
 
-def test_cancel_reaches_a_running_task(cli, service):
-    started = threading.Event()
+@pytest.mark.parametrize("choice", ["b a", "--group g"])
+@pytest.mark.parametrize(
+    ("option", "rerun_interrupted", "status"),
+    [
+        ("", None, "cancelled"),
+        ("--no-force", None, "completed"),
+        ("", False, "completed"),
+        ("--force", False, "cancelled"),
+    ],
+)
+def test_cancel_ends_a_coroutine_unless_it_only_asks(cli, service, choice, option, rerun_interrupted, status):
+    """S6.1, S6.9."""
+    started, may_return = threading.Event(), threading.Event()
 
     async def send(mail, context):
         started.set()
-        await asyncio.Event().wait()
+        await asyncio.to_thread(may_return.wait, 60)
 
     store(task("a", group="g"), task("b", group="g"))
-    service.register(Mail, send)
+    service.register(Mail, send, rerun_interrupted=rerun_interrupted)
     service.start()
     assert started.wait(60)
-    assert cli("cancel q.db --group g").lines == ["cancelled 1 task; 1 is running and was asked to stop"]
-    assert states() == {"a": "running", "b": "cancelled"}
-    cli("cancel q.db a --force")
-    assert service.wait("id-a", timeout=DEADLINE).status is TaskStatus.CANCELLED
+
+    said = cli(f"cancel q.db {choice} {option}")
+    may_return.set()
+
+    assert said.lines[-1] == "cancelled 1 task; 1 is running and was asked to stop"
+    service.wait("id-a", timeout=DEADLINE)
+    assert states() == {"a": status, "b": "cancelled"}
 
 
 def test_purge_deletes_old_completed_tasks_and_shrinks_the_file(cli):

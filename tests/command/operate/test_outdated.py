@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.command.operate.support import Mail, states, store, task
+from tests.command.operate.support import states, store, task
 
 pytestmark = pytest.mark.medium
 
@@ -30,14 +30,13 @@ def test_why_names_the_newer_task_and_advises_only_its_retry(cli):
     assert cli("why q.db").advice == "retry q.db new"
 
 
-def test_the_command_warns_also_if_another_process_makes_the_retry(cli, service):
-    service.register(Mail, lambda mail, context: None)
-    service.start()
+@pytest.mark.parametrize("choice", ["old", "old --dry-run"])
+def test_a_retry_by_name_is_refused(cli, choice):
+    """S6.16."""
+    said = cli(f"retry q.db {choice}")
 
-    said = cli("retry q.db old")
-
-    assert (said.status, "old is outdated" in said.err) == (0, True)
-    assert service.wait("id-old").status.value == "completed"
+    assert (said.status, states()) == (2, {"old": "failed", "new": "failed"})
+    assert "old cannot be retried: it is outdated" in " ".join(said.err.split())
 
 
 def test_check_counts_only_the_failure_that_a_retry_would_reopen(cli):
