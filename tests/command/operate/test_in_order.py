@@ -8,7 +8,7 @@ pytestmark = [pytest.mark.medium, pytest.mark.usefixtures("folder")]
 
 
 def store_line(**statuses):
-    store(*(task(name, status, group="g", in_order="skip_failed") for name, status in statuses.items()))
+    store(*(task(name, status, group="g", in_order=True) for name, status in statuses.items()))
 
 
 def test_a_retry_of_many_keeps_the_order(cli):
@@ -62,7 +62,7 @@ def test_the_last_line_of_why_outdates_no_failure(cli, count):
     store(
         task("other", "failed", type="charge"),
         *(
-            task(name, "failed", type=kind, group="g", in_order="skip_failed")
+            task(name, "failed", type=kind, group="g", in_order=True)
             for name, kind in [("create", "create"), *renames]
         ),
     )
@@ -92,17 +92,8 @@ def test_check_notices_that_no_consumer_takes_the_first_task(cli):
 def test_check_notices_that_the_consumer_has_died_at_the_front(cli, reference, status):
     """S32.8: work that was handed off goes on without it."""
     store(
-        task(
-            "one",
-            "running",
-            group="g",
-            in_order="skip_failed",
-            reached_front=True,
-            hand_off_reference=reference,
-        ),
-        task(
-            "two", "waiting", group="g", in_order="skip_failed", needs=["one"], behind=frozenset({"id-one"})
-        ),
+        task("one", "running", group="g", in_order=True, reached_front=True, hand_off_reference=reference),
+        task("two", "waiting", group="g", in_order=True, needs=["one"], behind=frozenset({"id-one"})),
     )
 
     assert cli("check q.db --max-age 1s").status == status
@@ -111,9 +102,7 @@ def test_check_notices_that_the_consumer_has_died_at_the_front(cli, reference, s
 def test_a_retry_of_one_type_outdates_no_failure_of_another(cli):
     """S32.5."""
     kinds = {"one": "rename", "two": "move", "three": "rename", "four": "rename"}
-    store(
-        *(task(name, "failed", type=kind, group="g", in_order="skip_failed") for name, kind in kinds.items())
-    )
+    store(*(task(name, "failed", type=kind, group="g", in_order=True) for name, kind in kinds.items()))
 
     said = cli("retry q.db --failed --type rename")
 
@@ -122,10 +111,10 @@ def test_a_retry_of_one_type_outdates_no_failure_of_another(cli):
 
 
 def store_stop(*, is_passed=False, **of_bad):
-    strict = {"group": "g", "in_order": "skip_failed", "is_strict": True}
+    strict = {"group": "g", "in_order": True, "is_strict": True}
     behind = {"needs": ["bad"], "behind": frozenset({"id-bad"}), "tolerated": frozenset({"id-bad"})}
     bad = task("bad", "failed", **strict, **of_bad)
-    between = [task("done", "completed", group="g", in_order="skip_failed")] if is_passed else []
+    between = [task("done", "completed", group="g", in_order=True)] if is_passed else []
     store(bad, *between, task("next", "waiting", **strict, **behind))
 
 
