@@ -165,43 +165,24 @@ def test_it_ends_when_the_task_that_it_stays_for_is_cancelled(make_queue, file, 
     assert tool.consumer() is None
 
 
-def test_a_closed_manual_gate_is_named_once(make_queue, in_thread, caplog):
-    """S13.19."""
-
-    @task(requires=["online"])
-    def gated() -> None: ...
-
-    queue = make_queue(gates={"online": (gate := ManualGate(is_open=False))}, tasks=[gated])
-    task_id = queue.enqueue(gated.bind())
-    working = in_thread(queue.work_until_done)
-    until(lambda: caplog.messages)
-    for number in range(3):
-        queue.wait(queue.enqueue(Work(number)))
-    gate.open()
-    working.result(DEADLINE)
-    assert queue.get_task(task_id).status == "completed"
-    [message] = caplog.messages
-    assert "ManualGate 'online'" in message
-
-
 @task(requires=["online"])
 def needs_gate() -> None: ...
 
 
-def test_a_manual_gate_is_not_named_while_other_work_is_left(make_queue, clock, begin_to_wait, caplog):
+def test_it_stays_for_a_task_behind_a_closed_manual_gate(make_queue, in_thread, caplog):
     """S13.19."""
-    gate = ManualGate(is_open=False)
-    queue = make_queue(work=lambda task, context: gate.open(), gates={"online": gate}, tasks=[needs_gate])
-    queue.enqueue(needs_gate.bind())
-    queue.enqueue(Work(1), delay=60)
-    working = begin_to_wait(queue)
-    clock.advance(60)
+    queue = make_queue(gates={"online": (gate := ManualGate(is_open=False))}, tasks=[needs_gate])
+    task_id = queue.enqueue(needs_gate.bind())
+    working = in_thread(queue.work_until_done)
+    until(lambda: queue.run_state is RunState.RUNNING)
+    for number in range(3):
+        queue.wait(queue.enqueue(Work(number)), timeout=DEADLINE)
+    gate.open()
     working.result(DEADLINE)
-    assert queue.counts()["completed"] == 2
-    assert "ManualGate" not in caplog.text
+    assert (queue.get_task(task_id).status, caplog.messages) == ("completed", [])
 
 
-def test_a_polling_gate_is_not_named(make_queue, caplog):
+def test_it_stays_for_a_task_behind_a_polling_gate(make_queue, caplog):
     """S13.19: each poll gives the event loop a turn, and a storage in memory needs nothing else."""
     polls = itertools.count()
     gate = PollingGate(lambda: next(polls) > 50, every=0.002)
