@@ -128,7 +128,7 @@ SIGNATURES = {
     DurableQueue.wait_all: "task_ids, *, group, timeout",
     DurableQueue.wait: "task_id, *, timeout",
     DurableQueue.cancel: "task_id, *, force",
-    DurableQueue.cancel_group: "group",
+    DurableQueue.cancel_group: "group, *, force",
     DurableQueue.retry: "task_id, *, retry_policy, dependents, fresh, causes",
     DurableQueue.retry_group: "group, *, newer_than, retry_policy",
     DurableQueue.reschedule: "task_id, *, delay, run_at, priority",
