@@ -314,3 +314,15 @@ async def test_equal_arguments_count_as_different_without_their_key(make, keys, 
 
     assert (await operator.explain(ids[0])).outdated_by == (ids[1] if is_outdated else None)
     assert await operator.retry_group("first") == (0 if is_outdated else 1)
+
+
+async def test_the_arguments_of_a_cancelled_task_are_compared_as_plain_text(make):
+    """S22.6."""
+    queue = make(old)
+    await queue.cancel(task_id := await queue.enqueue(echo.bind(SECRET), key="k"))
+
+    await queue.enqueue(echo.bind(SECRET), key="k")
+    assert_task(await queue.get_task(task_id), "cancelled")
+
+    await queue.enqueue(echo.bind("other"), key="k")
+    assert_task(await queue.get_task(task_id), "pending", payload={"text": "other"})

@@ -33,7 +33,9 @@ from durable_queue.errors import EncryptionError
 from durable_queue.postgres import PostgresEffects, PostgresEnqueuer
 from durable_queue.testing import collect_events, make_context
 from tests.core.engine.common import assert_task
+from tests.core.engine.handlers import succeed
 from tests.helpers.support import Anything, Work
+from tests.helpers.waiting import eventually
 from tests.sqlite.application import settled
 
 
@@ -358,3 +360,46 @@ async def test_tasks_join_the_end_of_their_group(program, db):
     await queue.start()
     await queue.result(last, timeout=60)
     assert calls == [1, 2, 3, 4]
+
+
+async def test_the_holder_of_a_key_gets_the_later_limit_of_a_call(program, connect):
+    """S2.23: the consumer learns of the limit from a reserve."""
+    queue, db = await program(succeed), await connect()
+    await queue.start(paused=True)
+    holder = await queue.enqueue(Work(), deduplication_key="k", expires_in=3600)
+
+    assert await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k") == holder
+    await db.commit()
+
+    async def is_extended():
+        return [(one.id, one.expires_at) for one in await queue.get_tasks()] == [(holder, None)]
+
+    await eventually(is_extended)
+
+
+@pytest.mark.parametrize(("seconds", "statuses"), [(30, ["completed"]), (90, ["cancelled", "completed"])])
+async def test_a_reserve_from_before_the_start_runs_only_if_its_holder_expires(
+    program, connect, seconds, statuses
+):
+    """S2.23."""
+    queue, db = await program(succeed, clock=(clock := FakeQueueClock())), await connect()
+    await queue.enqueue(Work(), deduplication_key="k", expires_in=60)
+    await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k")
+    await db.commit()
+
+    clock.advance(seconds)
+    await queue.start()
+    await queue.drain()
+
+    assert [one.status.value for one in await queue.get_tasks()] == statuses
+
+
+async def test_a_call_with_other_arguments_is_refused_if_a_cancelled_task_has_its_key(program, connect):
+    """S22.6: only a queue can replace that task."""
+    queue, db = await program(), await connect()
+    await queue.cancel(cancelled := await queue.enqueue(Work(1), key="k"))
+    enqueuer = PostgresEnqueuer(db, queue)
+
+    assert await enqueuer.enqueue(Work(1), key="k") == cancelled
+    with pytest.raises(TaskStateError, match="Only a queue can replace that task"):
+        await enqueuer.enqueue(Work(2), key="k")
