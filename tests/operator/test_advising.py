@@ -11,6 +11,7 @@ from durable_queue._command.main import main
 from durable_queue._operator.advising import advise
 from tests.command.operate.support import FUTURE, Mail, nightly, states, store, task
 from tests.command.operate.test_trees import Site
+from tests.helpers.lost_outputs import delete_completed
 from tests.web.conftest import file, mount, queue  # noqa: F401 - fixtures
 
 
@@ -93,9 +94,9 @@ def test_the_button_for_several_causes_does_what_the_command_does(
     assert states(file) == states(copy) == dict.fromkeys(names, "pending") | {"last": "waiting"}
 
 
-def test_both_offer_a_fresh_retry_of_the_root_after_a_purge(file, queue, mount, capfd):
+def test_both_offer_a_fresh_retry_of_the_root_whose_outputs_are_deleted(file, queue, mount, capfd):
     root = Site(queue).crawl(2, broken=[0])
-    queue.purge()
+    delete_completed(queue)
     [leaf] = queue.find_tasks("page 0")
 
     words = command_from_why(file, leaf.id, capfd)

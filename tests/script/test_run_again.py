@@ -1,5 +1,6 @@
 """What `run` does with the last run of its storage."""
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from durable_queue import (
 )
 from durable_queue.encryption import Keys, new_key
 from durable_queue_sqlite import SqliteQueueStorage
+from tests.helpers.lost_outputs import delete_completed
 from tests.script import world
 from tests.script.functions import (
     each,
@@ -125,10 +127,15 @@ def purge(store):
     queue.close()
 
 
-def test_a_run_whose_outputs_were_purged_says_so(store):
+def delete_outputs(store):
+    with closing(BlockingQueue(store)) as queue:
+        delete_completed(queue)
+
+
+def test_a_run_whose_outputs_were_deleted_says_so(store):
     """S30.15: beginning anew would repeat a call that nobody can see any more."""
     fail(each.bind(["a", "b"]), store, "b")
-    purge(store)
+    delete_outputs(store)
     with pytest.raises(QueueStateError, match=r"outputs that it needs were deleted.*fresh=True"):
         run(each.bind(["a", "b"]), store)
     assert world.taken() == []
@@ -158,10 +165,10 @@ def test_a_purged_uncached_call_is_not_repeated(store, folder):
     assert world.taken() == ["bb"]
 
 
-def test_a_run_whose_cached_outputs_were_purged_begins_anew(store, folder):
+def test_a_run_whose_cached_outputs_were_deleted_begins_anew(store, folder):
     """S30.15."""
     fail(total_size.bind(folder), store, "add")
-    purge(store)
+    delete_outputs(store)
     assert run(total_size.bind(folder), store) == 3
     assert world.taken() == ["add"]
 

@@ -11,6 +11,7 @@ from durable_queue._operator.overview import read_failures
 from durable_queue.web import _reports
 from tests.command.operate.test_trees import Site
 from tests.core.engine.handlers import hand_off
+from tests.helpers.lost_outputs import delete_completed
 from tests.helpers.support import Anything, Work
 
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
@@ -138,7 +139,7 @@ def test_a_tolerated_failure_has_a_retry_only_while_its_job_is_unfinished(site, 
 
 def test_a_root_that_the_retry_of_its_cause_cannot_reopen_gets_a_row(site, mount):
     site.crawl(2, broken=[0])
-    site.queue.purge()
+    delete_completed(site.queue)
     client = mount(site.queue, allow_changes=True)
     retry_the_only_row(client)
     assert "1 crawl · DependencyFailedError" in client.get().text
@@ -189,7 +190,7 @@ def test_the_progress_of_a_tree_counts_the_children_of_children(queue, mount):
 
 def test_a_failed_tree_is_active_while_its_children_go_on(site, mount):
     root = site.crawl(4, broken=[0], slow=[1])
-    site.queue.purge()
+    delete_completed(site.queue)
     text = mount(site.queue).get().text
     assert f"crawl {root[-8:]}" in text.partition("Active trees")[2]
     assert "1 unfinished" in text

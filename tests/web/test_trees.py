@@ -5,6 +5,7 @@ import pytest
 from durable_queue import task
 from tests.command.operate.support import FUTURE
 from tests.command.operate.test_trees import KEY, Site
+from tests.helpers.lost_outputs import delete_completed
 from tests.helpers.support import Work
 
 
@@ -31,7 +32,7 @@ def test_the_buttons_of_a_failed_tree(site, mount):
     _, cancel = client.get("task", id=root).actions
     assert "Cancelled 2 tasks." in client.get(client.post(cancel).headers["Location"]).text
 
-    site.queue.purge()
+    delete_completed(site.queue)
     site.slow = set()
     [fresh] = client.get("task", id=leaf.id).actions
     assert client.post(fresh).status == 303

@@ -65,16 +65,17 @@ def test_a_delayed_job_is_named_and_waited_for(bench):
     assert (running.end().status, bench.read("starts")) == (0, ["a", "a", "b"])
 
 
-@pytest.mark.parametrize("statuses", [{TaskStatus.COMPLETED}, TERMINAL_STATUSES])
-def test_a_purge_between_runs_repeats_nothing(bench, statuses):
+@pytest.mark.parametrize(("statuses", "deleted"), [({TaskStatus.COMPLETED}, 0), (TERMINAL_STATUSES, 3)])
+def test_a_purge_between_runs_repeats_nothing(bench, statuses, deleted):
+    """S6.4: a completed job stays as long as its failed dependent does."""
     bench.write(step("a"), step("b", "a", then="require('network')"), step("c", "a", "b"))
     bench.run()
     (bench.folder / "network").touch()
     with bench.queue() as queue:
-        assert queue.purge(statuses=statuses)
+        assert queue.purge(statuses=statuses) == deleted
         assert bench.ran() == (1, "")
         assert bench.ran("--retry") == (0, "b c")
-        assert queue.purge() == 2
+        assert queue.purge() == (2 if deleted else 3)
 
     assert bench.ran() == (0, "")
     assert bench.ran("--again") == (0, "a b c")

@@ -9,7 +9,7 @@ import pytest
 from durable_queue.encryption import new_key
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
-from tests.command.operate.support import PAST, nightly, states, store
+from tests.command.operate.support import PAST, nightly, states, store, task
 from tests.sqlite.support import execute, undo_migrations
 
 pytestmark = pytest.mark.medium
@@ -83,7 +83,7 @@ def test_a_backup_has_the_entries(cli):
 
 
 def test_a_file_of_schema_7_is_migrated_only_by_a_change(cli):
-    store(*nightly())
+    store(*nightly(), task("old", "completed"))
     undo_migrations("q.db", 7)
     execute("q.db", "PRAGMA user_version = 7")
     before = states()
@@ -95,4 +95,4 @@ def test_a_file_of_schema_7_is_migrated_only_by_a_change(cli):
 
     assert cli("purge q.db --older-than 30d --compact").status == 0
     assert execute("q.db", "SELECT count(*) FROM remembered_calls") == [(0,)]
-    assert states().keys() == before.keys() - {"dump"}
+    assert states().keys() == before.keys() - {"old"}

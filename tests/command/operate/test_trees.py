@@ -9,6 +9,7 @@ import pytest
 from durable_queue import StoredTask, task
 from tests.command.operate import support
 from tests.command.operate.support import DEADLINE, FUTURE, states, store
+from tests.helpers.lost_outputs import delete_completed
 from tests.helpers.platforms import IS_WINDOWS
 from tests.helpers.waiting import until
 
@@ -243,10 +244,18 @@ def test_a_tolerated_failure_is_told_but_is_not_stuck(cli, site):
     assert cli(f"watch q.db {root}").status == 0
 
 
-def test_after_a_purge_the_advice_is_a_fresh_retry(cli, site):
+def test_after_a_purge_a_retry_repeats_no_finished_page(cli, site):
+    """S6.4."""
+    root = site.crawl(3, broken=[0])
+    cli("purge q.db --older-than 0")
+    assert cli(f"retry q.db {root}").status == 0
+    assert (site.result(root), site.calls) == (3, {0: 1, "total": 1})
+
+
+def test_once_outputs_are_deleted_the_advice_is_a_fresh_retry(cli, site):
     """S15.11."""
     root = site.crawl(8, broken=range(5))
-    cli("purge q.db --older-than 0")
+    delete_completed(site.queue)
     assert "--fresh" in cli(f"retry q.db {root}").err
     advice = f"retry q.db {root} --fresh"
     assert {cli(f"why q.db {name}").advice for name in (root, "'page 1'", "")} == {advice}
