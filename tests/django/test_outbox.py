@@ -108,6 +108,29 @@ def test_a_sweep_repeats_neither_a_deleted_task_nor_a_deduplicated_call(project)
     assert (project.queue.get_tasks(), rows(project)) == ([], 0)
 
 
+@pytest.mark.parametrize("dies", [False, True])
+def test_a_call_takes_over_the_key_of_a_task_that_its_view_has_cancelled(project, dies):
+    """S31.1, S22.6."""
+    project.append("shop/tasks.py", "@durable_queue.task\ndef remind(text: str) -> None: ...")
+    project.shell(
+        KILLS
+        + dedent(f"""
+        first = enqueue(tasks.remind.bind("at 10"), key="meeting")
+        with transaction.atomic():
+            get_queue().cancel(first)
+            enqueue(tasks.remind.bind("at 11"), key="meeting")
+            enqueue(tasks.remind.bind("later"))
+            {"kill_at_the_commit()" if dies else ""}
+        """),
+        status=-9 if dies else 0,
+    )
+
+    project.shell(SWEEP)
+
+    stored = [(record.status, record.payload["text"]) for record in project.queue.get_tasks()]
+    assert (stored, rows(project)) == ([("pending", "at 11"), ("pending", "later")], 0)
+
+
 def test_a_slow_process_does_not_repeat_what_a_sweep_has_stored(project):
     """S31.1."""
     project.shell(f"""

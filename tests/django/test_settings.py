@@ -211,3 +211,17 @@ def test_a_batched_function_below_the_task_of_django_is_refused(project):
     refusal = "shop.tasks.index cannot have @batched"
     assert refusal in project.manage("check", status=1).stderr
     assert refusal in project.shell("tasks.index.enqueue(1)", status=1).stderr
+
+
+def test_a_default_retry_if_serves_the_tasks_with_retries_and_refuses_no_other(project):
+    """S5.2."""
+    project.append("mysite/settings.py", 'TASKS["default"]["OPTIONS"] = {"defaults": {"retry_if": OSError}}')
+    project.append(
+        "shop/tasks.py",
+        "@task\ndef once(): ...\n@task\n@options(retries=2)\ndef thrice(name): raise getattr(__import__('builtins'), name)",
+    )
+    calls = "tasks.once.enqueue(), tasks.thrice.enqueue('OSError'), tasks.thrice.enqueue('KeyError')"
+    ids = project.value(f"[result.id for result in ({calls})]")
+
+    with project.serve("run_tasks"):
+        assert [project.outcome(task_id).attempts for task_id in ids] == [1, 3, 1]

@@ -1,6 +1,6 @@
 """What becomes of the drafts of one enqueue that have a key of either kind (S2.3, S2.10, S22.6)."""
 
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
@@ -92,7 +92,7 @@ class Holders:
         return record.id, record
 
     async def _end_of_line(
-        self, key: str, dependencies: Set[str], is_same_work: Callable[[StoredTask], bool]
+        self, key: str, dependencies: set[str], is_same_work: Callable[[StoredTask], bool]
     ) -> list[StoredTask]:
         """Return the last holders of a long line, if this queue knows them and no other can stand for the call.
 

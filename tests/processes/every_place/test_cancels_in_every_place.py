@@ -115,6 +115,8 @@ def test_a_step_that_swallows_its_cancellation_is_not_stored(place):
 )
 def test_a_cancel_interrupts_unless_it_only_asks(place, tmp_path, request, method, reruns, force, interrupts):
     """S6.1, S6.9, S6.17, S21.7: the next task of the chain never runs, even if the upload has completed."""
+    if place.name == "dask" and reruns is False:
+        pytest.skip("a cluster refuses rerun_interrupted=False")
     queue, go_on = place.queue, tmp_path / "go on"
     request.addfinalizer(go_on.touch)
     upload = place.begun(place.submit("function", cases.upload, go_on, rerun_interrupted=reruns))

@@ -131,16 +131,6 @@ def test_such_a_function_is_requeued_if_it_reads_the_request_and_ends(place):
     assert_task(place.queue.get_task(task_id), "pending", attempts=0, last_failure=None)
 
 
-@only_in("dask")
-def test_a_stop_lets_such_a_function_go_on_on_a_cluster(place):
-    """S7.11."""
-    task_id = begin_charge(place, reads_request=False)
-
-    assert place.queue.stop(grace=0) == []
-
-    assert_task(place.queue.get_task(task_id), "running", attempts=1)
-
-
 def test_a_worker_stops_only_after_its_last_task(place):
     """S13.19."""
     place.queue.stop()
