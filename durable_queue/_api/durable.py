@@ -927,7 +927,7 @@ class DurableQueue(QueueBase):
             grace: how long to wait before running tasks are interrupted. By default there is no limit. A coroutine is
                 then cancelled, and a function in a thread is asked to stop. A task that ends because of this goes back
                 into the queue, and its attempt does not count. With ``rerun_interrupted=False`` the task fails
-                instead, unless its function has itself checked for the request, and then raised or returned None. A
+                instead, unless its function has itself checked for the request, and then raised. A
                 second call may shorten the grace.
 
         Returns:
@@ -1200,7 +1200,7 @@ class DurableQueue(QueueBase):
         """Cancel a task, together with the unfinished inputs and children in its tree.
 
         A running task is stopped as at its timeout: its coroutine is cancelled, its process is killed, and its thread
-        is asked to stop. The tree is cancelled even if the task itself has ended. If a failed dependency has already
+        is asked to stop. The tree is cancelled even if the task itself has ended. If a dependency has already
         cancelled the task, a retry of that dependency no longer reopens it. A failed task with ``in_order=True``
         becomes a cancelled one, so that its group goes on.
 
@@ -1271,7 +1271,8 @@ class DurableQueue(QueueBase):
             task_id: the id of the task.
             retry_policy: another retry policy for the task. By default the task keeps its policy.
             dependents: whether to also retry the tasks that failed or were cancelled because of this one, at any depth.
-                A dependent is skipped if you have cancelled it since, if it is outdated, or if its key is taken.
+                A dependent is skipped if you have since cancelled it by its id, if it is outdated, or if its key is
+                taken.
             fresh: whether to forget the task's finished steps and its children, so that all its work is done again.
                 Children without a key are cancelled.
             causes: whether to also retry the failed and cancelled tasks that keep this one from running, at any depth.
@@ -1779,7 +1780,8 @@ class DurableQueue(QueueBase):
         """Return the failed and expired tasks, each with the reason, oldest first.
 
         A task that is outdated by a newer call with `replace` or `in_order` is left out, because it cannot be retried.
-        So is a task that has failed because of it. `get_tasks` lists them.
+        So is a task that has failed because of it. `get_tasks` lists them. A task that stops its group is
+        always listed.
 
         Args:
             limit: the most entries to return.

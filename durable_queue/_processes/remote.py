@@ -141,7 +141,7 @@ class RemoteBackend(Backend):
             # The handler is a plain wrapper around a coroutine function.
             value = self.call(_awaited(value))
         self.check_programs()
-        self.check_finished(value)
+        self.check_finished()
         return value
 
     def check_marker(self, text: str | None, given: Any, converter: cattrs.Converter) -> None:

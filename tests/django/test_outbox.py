@@ -176,7 +176,9 @@ def test_if_the_queue_cannot_be_written_the_request_succeeds_and_the_worker_stor
 
 def test_a_call_that_is_refused_after_a_crash_holds_up_no_other(project):
     """S31.1."""
-    commit_and_die(project, "enqueue(tasks.count_users.bind(), depends_on=['purged']); jobs.echo.enqueue()")
+    first = project.value("jobs.echo.enqueue().id")
+    commit_and_die(project, f"enqueue(tasks.count_users.bind(), depends_on=[{first!r}]); jobs.echo.enqueue()")
+    project.shell(f"get_queue().cancel({first!r}); get_queue().delete({first!r})")
 
     assert "of type 'count_users' is lost" in project.shell(SWEEP).stderr
     assert ([record.type for record in project.queue.get_tasks()], rows(project)) == (["shop.jobs.echo"], 0)

@@ -218,7 +218,7 @@ def test_a_default_retry_if_serves_the_tasks_with_retries_and_refuses_no_other(p
     project.append("mysite/settings.py", 'TASKS["default"]["OPTIONS"] = {"defaults": {"retry_if": OSError}}')
     project.append(
         "shop/tasks.py",
-        "@task\ndef once(): ...\n@task\n@options(retries=2)\ndef thrice(name): raise getattr(__import__('builtins'), name)",
+        "@task\ndef once(): ...\n@task\n@options(retries=2)\ndef thrice(name): raise eval(name)",
     )
     calls = "tasks.once.enqueue(), tasks.thrice.enqueue('OSError'), tasks.thrice.enqueue('KeyError')"
     ids = project.value(f"[result.id for result in ({calls})]")

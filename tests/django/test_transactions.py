@@ -69,7 +69,7 @@ def test_tasks_with_in_order_line_up_as_they_were_enqueued(project):
     assert (second.behind, third.behind) == ({first.id}, {second.id})
 
 
-def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project, database):
+def test_a_missing_dependency_is_refused_before_the_commit(project, database):
     """S31.1."""
     done = project.shell(
         """
@@ -80,10 +80,9 @@ def test_a_task_that_cannot_be_stored_raises_and_costs_no_committed_task(project
         status=1,
     )
 
-    is_committed = database == "file"
     assert "no task with id 'purged'" in done.stderr.splitlines()[-1]
-    assert stored(project) == (["later"] if is_committed else [])
-    assert ("of type 'count_users' is lost" in done.stderr) is is_committed
+    assert stored(project) == []
+    assert "is lost" not in done.stderr
 
 
 def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(project, database):

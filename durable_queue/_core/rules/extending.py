@@ -2,15 +2,17 @@
 
 Otherwise the holder could expire while the dropped call was still in time.
 
-Only the consumer may change the holder. Any other queue stores a *reserve*: the call as a successor, with a mark. When
-the consumer evaluates the reserve, it extends the holder and deletes the reserve. If the holder has expired by then,
-the reserve runs in its place.
+Only the consumer may change the holder. Any other queue stores a *reserve*: the call as a successor, with a mark. The
+consumer extends the holder and deletes the reserve when it evaluates the reserve, and before it lets either of the two
+expire. Only if the expiry has crossed the insert does the reserve run in the holder's place.
 """
 
+from collections.abc import Collection
 from datetime import datetime
 
 from durable_queue._core.model.states import DeadReason
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
+from durable_queue._core.rules.expiry import end_expired
 from durable_queue._core.rules.failures import reason_of
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
@@ -50,6 +52,17 @@ def _with_limits(task: StoredTask, try_until: datetime | None, expires_at: datet
     return changed(task, try_until=try_until, expires_at=expires_at, next_attempt_at=due)
 
 
+async def end_overdue(tx: Transaction, tasks: Collection[StoredTask]) -> list[StoredTask]:
+    """Cancel and return those of some tasks whose time is over, unless a reserve extends it. Nothing is settled."""
+    overdue = [task for task in tasks if is_expired(task, tx.now)]
+    if holders := [task.id for task in overdue if task.deduplication_key is not None]:
+        overdue += [one for one in await tx.waiting_dependents(holders) if one.is_reserve]
+    for reserve in [task for task in overdue if task.is_reserve]:
+        await resolve_reserve(tx, reserve)
+    current = {task.id: tx.records.get(task.id, task) for task in overdue}
+    return [end_expired(tx, task) for task in current.values() if task and is_expired(task, tx.now)]
+
+
 async def resolve_reserve(tx: Transaction, marked: StoredTask) -> None:
     """Delete a reserve and its inputs, after extending its holder. If it has to run, make them ordinary tasks.
 
@@ -57,7 +70,10 @@ async def resolve_reserve(tx: Transaction, marked: StoredTask) -> None:
         tx: takes the changes.
         marked: the reserve, or one of its inputs, which have the mark too so that they do not start first.
     """
-    reserve = marked
+    reserve = tx.records.get(marked.id, marked)
+    if reserve is None or not reserve.is_reserve:
+        # It has gone with another one.
+        return
     while reserve.deduplication_key is None:
         takers = [one for one in await tx.waiting_dependents([reserve.id]) if one.is_reserve]
         if not takers:
@@ -91,7 +107,4 @@ async def _holder_for(tx: Transaction, reserve: StoredTask) -> StoredTask | None
         if (one.deduplication_key, one.type, one.is_reserve) == (key, reserve.type, False)
         and set(one.depends_on).issuperset(set(reserve.depends_on) - reserve.output_ids)
     ]
-    return next(
-        (one for one in candidates if not (is_expired(one, tx.now) or reason_of(one) is DeadReason.EXPIRED)),
-        None,
-    )
+    return next((one for one in candidates if reason_of(one) is not DeadReason.EXPIRED), None)

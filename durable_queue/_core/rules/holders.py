@@ -1,17 +1,22 @@
 """What becomes of the drafts of one enqueue that have a key of either kind (S2.3, S2.10, S22.6)."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.rules.dependencies import DependencyState, state_of
-from durable_queue._core.rules.drafts import Draft
+from durable_queue._core.rules.drafts import Draft, call_of
+from durable_queue._core.rules.extending import extend, has_later_limit
 from durable_queue._core.rules.keys import Access, as_successor, find_holders, will_do_the_work
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed, was_claimed
 from durable_queue._core.storage.ordering import is_expired
-lazy from durable_queue._core.rules.extending import extend, has_later_limit
-lazy from durable_queue._core.rules.takeover import CancelledKeysError, gives_way, in_place_of
+lazy from durable_queue._core.rules.takeover import (
+    CancelledKeysError,
+    cut_off_dependents,
+    gives_way,
+    in_place_of,
+)
 
 MOST_PREDECESSORS = 16
 """Behind how many holders of its key a successor is put. The nearest may be cancelled while the others go on."""
@@ -26,6 +31,7 @@ class Holders:
 
     Args:
         tx: where the holders are read.
+        drafts: all of the call.
         access: what to do about a stored task that has to change.
         spawner: the task whose handler has made the drafts.
         keyed: the states of the ids that the drafts have from their `key`.
@@ -38,6 +44,7 @@ class Holders:
     def __init__(
         self,
         tx: Transaction,
+        drafts: Sequence[Draft],
         access: Access,
         spawner: StoredTask | None,
         keyed: Mapping[str, DependencyState],
@@ -45,6 +52,7 @@ class Holders:
         self.states: dict[str, DependencyState] = {}
         self.cancelled: dict[str, StoredTask] = {}
         self._tx, self._access, self._spawner, self._keyed = tx, access, spawner, dict(keyed)
+        self._drafts = {draft.name: draft for draft in drafts}
         self._taken_ids: set[str] = set()
         self._new_by_key: dict[str, list[StoredTask]] = {}
         self._stand_ins: dict[str, StoredTask] = {}
@@ -75,7 +83,9 @@ class Holders:
 
         stored = await self._end_of_line(key, _dependencies_of(draft, id_of), is_same_work)
         stored = stored or await find_holders(self._tx, key, self._access, suffices=suffices)
-        holder = next(filter(is_same_work, reversed(stored)), None)
+        holder = next(filter(is_same_work, reversed(stored)), None) or await self._twin_among(
+            stored, draft, id_of
+        )
         if holder and await will_do_the_work(
             self._tx, holder, deduplicate_running=draft.deduplicate_running, spawner=self._spawner
         ):
@@ -90,6 +100,26 @@ class Holders:
             _note_end(self._tx.storage.line_ends, key, record.id)
         new.append(record)
         return record.id, record
+
+    async def _twin_among(
+        self, holders: Sequence[StoredTask], draft: Draft, id_of: Mapping[str, str]
+    ) -> StoredTask | None:
+        """Return a holder that has, in the place of each new dependency of a draft, an equal call.
+
+        A double click on a chain makes its earlier links anew, and must not run the link with the key twice.
+        """
+        named = set(draft.record.depends_on).difference(draft.outputs)
+        if not holders or named.isdisjoint(self._drafts):
+            return None
+        for holder in reversed(holders[-MOST_PREDECESSORS:]):
+            lacking = [one for one in named if id_of.get(one, one) not in holder.depends_on]
+            if holder.type == draft.record.type and all(one in self._drafts for one in lacking):
+                own = (await self._tx.get_many(holder.own_dependencies)).values()
+                calls = {call_of(one, takes_outputs=one.takes_outputs) for one in own}
+                new = (self._drafts[one] for one in lacking)
+                if all(call_of(one.record, takes_outputs=bool(one.outputs)) in calls for one in new):
+                    return holder
+        return None
 
     async def _end_of_line(
         self, key: str, dependencies: set[str], is_same_work: Callable[[StoredTask], bool]
@@ -127,7 +157,7 @@ class Holders:
             return record
         # The state has only the status, which rules out most tasks without another read.
         stored = await self._tx.get(record.id) if state.status in _MAY_BE_CANCELLED else None
-        if stored is None or not gives_way(stored, record, call_takes_outputs=bool(draft.outputs)):
+        if stored is None or not await gives_way(self._tx, stored, draft, self._drafts.values()):
             return None
         self.cancelled[record.id] = stored
         del self._keyed[record.id]
@@ -148,15 +178,25 @@ class Holders:
 
         Raises:
             NeedsLockError: see `Access`.
-            CancelledKeysError: a draft takes over a key, and this transaction may only insert.
         """
         tx = self._tx
         if self.cancelled:
-            if not self._access.may_change():
-                raise CancelledKeysError(self.cancelled)
+            if self._access.may_change():
+                await cut_off_dependents(tx, self.cancelled)
             tx.taken_over = tx.taken_over.union(self.cancelled.keys() - tx.new)
         for holder_id, record in self._extensions:
             await extend(tx, await tx.require(holder_id), record)
+
+    def finish_takeovers(self) -> None:
+        """Forget the steps of the replaced tasks. This comes last, so that a refused call changes nothing.
+
+        Raises:
+            CancelledKeysError: this transaction may only insert.
+        """
+        if self._access is not Access.CONSUMER:
+            raise CancelledKeysError(self.cancelled)
+        if self._tx.storage.has_steps:
+            self._tx.forgotten += tuple(self.cancelled)
 
     def stand_in_for(self, record: StoredTask) -> StoredTask | None:
         """Return the task for which `take` has dropped a record with a deduplication key, or None."""

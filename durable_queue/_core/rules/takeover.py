@@ -5,18 +5,16 @@ new work. It gets the id of the cancelled task, since a key fixes the id. So it 
 consumer may do. Any other queue first asks the consumer to delete that record.
 """
 
-from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from hashlib import blake2b
 
 from durable_queue._core.errors import TaskStateError
-from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, to_micros
-from durable_queue._core.model.templates import renamed
-from durable_queue._core.rules.drafts import Draft
+from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, kind_of, to_micros
+from durable_queue._core.rules.drafts import Draft, call_of, is_equal_call
+from durable_queue._core.rules.failures import confirmed_failure
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
-from durable_queue._core.rules.trees import is_stopping
-from durable_queue._core.util.json_text import Unordered
+from durable_queue._core.rules.trees import is_stopping, walk
 
 
 class CancelledKeysError(TaskStateError):
@@ -30,8 +28,8 @@ class CancelledKeysError(TaskStateError):
         self.tasks = tasks
 
 
-def gives_way(stored: StoredTask, call: StoredTask, *, call_takes_outputs: bool) -> bool:
-    """Whether a call is to replace the stored task that has its key.
+async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: Iterable[Draft]) -> bool:
+    """Whether a call is to replace the stored task that has its key. `drafts` has the inputs of the call.
 
     Raises:
         TaskStateError: it is, but the handler of that task still runs.
@@ -40,9 +38,7 @@ def gives_way(stored: StoredTask, call: StoredTask, *, call_takes_outputs: bool)
     is_ending = is_stopping(stored) and not stored.cancelled_with_parent
     if stored.is_encrypted or not (is_ending or stored.status is TaskStatus.CANCELLED):
         return False
-    if _arguments(stored.payload_text, stored.takes_outputs) == _arguments(
-        call.payload_text, call_takes_outputs
-    ):
+    if is_equal_call(call, stored) and not (call.outputs and await _has_other_input(tx, stored, drafts)):
         return False
     if is_ending:
         raise TaskStateError(
@@ -52,9 +48,19 @@ def gives_way(stored: StoredTask, call: StoredTask, *, call_takes_outputs: bool)
     return True
 
 
-def _arguments(payload_text: str, takes_outputs: bool) -> Unordered:
-    # An output is stored as an id, which differs each time.
-    return Unordered(renamed(payload_text, defaultdict(str)) if takes_outputs else payload_text)
+async def _has_other_input(tx: Transaction, stored: StoredTask, drafts: Iterable[Draft]) -> bool:
+    """Whether a task has an input, at any depth, that none of some drafts is equal to."""
+    calls = {call_of(draft.record, takes_outputs=bool(draft.outputs)) for draft in drafts}
+    inputs = [one async for one in walk(tx, [stored], lambda one: one.is_input and not one.is_encrypted)]
+    return any(call_of(one, takes_outputs=one.takes_outputs) not in calls for one in inputs)
+
+
+async def cut_off_dependents(tx: Transaction, ids: Collection[str]) -> None:
+    """Keep the tasks that were cancelled with some old calls from coming back with a retry of the new ones (S6.11)."""
+    for task in await tx.dependents_of(ids, without=()):
+        failure = task.last_failure
+        if task.status is TaskStatus.CANCELLED and failure is not None and kind_of(failure) == "dependency":
+            tx.put(changed(task, last_failure=confirmed_failure(failure)))
 
 
 def in_place_of(cancelled: StoredTask, call: StoredTask) -> StoredTask:
@@ -77,6 +83,7 @@ def with_new_idempotency_keys(drafts: Sequence[Draft], cancelled: Mapping[str, S
 
 async def free_keys(tx: Transaction, ids: Collection[str]) -> None:
     """Delete those of some tasks that are still cancelled, for a queue that is about to take over their keys."""
-    for task in (await tx.get_many(ids)).values():
-        if task.status is TaskStatus.CANCELLED:
-            tx.remove(task.id)
+    cancelled = [task.id for task in (await tx.get_many(ids)).values() if task.status is TaskStatus.CANCELLED]
+    await cut_off_dependents(tx, cancelled)
+    for task_id in cancelled:
+        tx.remove(task_id)

@@ -9,7 +9,7 @@ def test_the_next_task_starts_when_the_running_handler_has_ended(place, tmp_path
     """S32.1: a second slot is free all the time, and the task between the two is cancelled."""
     queue = place.queue
     finish = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
-    queue.register(finish, run_in=place.run_in, replace=True)
+    queue.register(finish, run_in=place.run_in, replace=True, rerun_interrupted=True)
     (tmp_path / "last").touch()
     calls = [finish.bind(str(tmp_path / name)) for name in ("first", "middle", "last")]
 

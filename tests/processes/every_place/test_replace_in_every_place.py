@@ -11,7 +11,7 @@ def test_the_last_call_starts_when_the_running_handler_has_ended(place, tmp_path
         place.queue,
         stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when,
     )
-    queue.register(finish, run_in=place.run_in, replace=True)
+    queue.register(finish, run_in=place.run_in, replace=True, rerun_interrupted=True)
     (tmp_path / "last").touch()
 
     def save(name):
@@ -33,7 +33,7 @@ def test_two_ready_tasks_of_one_key_take_turns(place, tmp_path):
     """S2.22: a retry has lined up three tasks, and the middle one is cancelled while the first runs."""
     queue = place.queue
     finish = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
-    queue.register(finish, run_in=place.run_in, replace=True)
+    queue.register(finish, run_in=place.run_in, replace=True, rerun_interrupted=True)
     (tmp_path / "last").touch()
     queue.pause()
     ids = []

@@ -56,14 +56,16 @@ def test_a_handler_that_sees_a_stop_and_returns_a_value_fails(place, form):
 
 @only_in("thread")
 @both_forms
-@pytest.mark.parametrize("then", ["raise", ""], ids=["raises", "returns None"])
-def test_a_handler_that_sees_a_stop_and_gives_up_is_requeued(place, form, then):
+@pytest.mark.parametrize(
+    ("then", "status"), [("raise", "pending"), ("", "failed")], ids=["raises", "returns None"]
+)
+def test_a_handler_that_sees_a_stop_is_requeued_only_if_it_raises(place, form, then, status):
     """S7.11."""
     task_id = place.begun(place.submit(form, cases.until_asked, then))
 
     place.queue.stop(grace=NOW)
 
-    assert_task(place.queue.get_task(task_id), "pending", attempts=0)
+    assert_task(place.queue.get_task(task_id), status)
 
 
 @pytest.mark.medium

@@ -112,10 +112,10 @@ class HandlerCall(Stoppable):
     def _is_handler_stopped(self) -> bool:
         return self._stopped_by is not None
 
-    def _raise_if_given_up(self, value: object) -> None:
+    def _raise_if_given_up(self, value: object) -> None:  # noqa: ARG002 - for the subclass
         """Raise TaskCancelledError if the handler has seen a request to stop, or has lost one of its programs."""
         if self._backend.programs:
             self._backend.check_programs()
         # After a hand-off or a postponement, the return does not say that the work is done.
         if self._backend.has_seen_request and self._backend.requested is None:
-            self._backend.check_finished(value)
+            self._backend.check_finished()

@@ -15,7 +15,7 @@ decides what follows:
     GRACE    The task is requeued, and the attempt does not count. The stopping queue waits `CLEANUP_GRACE` for that.
              Then it abandons the attempt: the handler runs on, its outcome is dropped, and the next start recovers it.
              A task with ``rerun_interrupted=False`` that has begun is requeued only if its handler has itself read the
-             request, and then raised or returned None. Otherwise it fails, as after a crash.
+             request, and then raised. Otherwise it fails, as after a crash.
     HOLD     The task is requeued, and the attempt does not count.
 
 Of several reasons the first one decides, except that GRACE overrides the others. A task that is to be cancelled is

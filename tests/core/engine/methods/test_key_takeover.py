@@ -156,6 +156,47 @@ async def test_a_child_takes_a_key_over_too(make_queue):
     assert await queue.result(await queue.enqueue(parent.bind())) == 4
 
 
+@atomic_only
+@pytest.mark.parametrize(("text", "status"), [("old", "cancelled"), ("new", "waiting")])
+async def test_the_arguments_of_the_inputs_count_too(make_queue, text, status):
+    @task
+    async def echo(text: str) -> str:
+        return text
+
+    queue = make_queue(tasks=[echo])
+    await queue.cancel(first := await queue.enqueue(echo.bind(echo.bind("old").output), key="k"))
+
+    await queue.enqueue(echo.bind(echo.bind(text).output), key="k")
+
+    assert (await queue.get_task(first)).status == status
+
+
+async def test_a_retry_of_the_new_call_leaves_the_dependents_of_the_old_one(make_queue):
+    queue = make_queue(work=fail, other=succeed)
+    first = await queue.enqueue(Work(1), key="k")
+    announcement = await queue.enqueue(Other(), depends_on=[first])
+    await queue.cancel(first)
+    await queue.enqueue(Work(2), key="k")
+    await run_all(queue)
+    await queue.pause()
+
+    await queue.retry(first)
+
+    assert (await queue.get_task(announcement)).status == "cancelled"
+
+
+async def test_a_refused_call_beside_the_consumer_leaves_the_cancelled_task(programs):
+    consumer, other = await programs.open(), await programs.open()
+    other.register(Work)
+    await consumer.start(paused=True)
+    await consumer.cancel(first := await other.enqueue(Work(1), key="k"))
+
+    with pytest.raises(LookupError):
+        await programs.answer(other.enqueue(Work(2), key="k", depends_on=["missing"]))
+
+    assert (await other.get_task(first)).status == "cancelled"
+
+
 async def test_a_queue_beside_the_consumer_takes_a_key_over(programs, remind, seen):
     consumer, other = await programs.open(), await programs.open()
     consumer.register(Work, remind)

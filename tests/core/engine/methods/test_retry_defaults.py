@@ -150,6 +150,29 @@ async def test_an_outdated_task_is_neither_listed_nor_retried(queue):
     assert await statuses(queue, old, dependent) == ["failed"] * 2
 
 
+@atomic_only
+async def test_of_two_expired_replacing_calls_only_the_later_is_a_dead_letter(queue, clock):
+    """S16.9."""
+    await queue.start(paused=True)
+    for n in 1, 2:
+        latest = await queue.enqueue(Work(n), deduplication_key="note", replace=True, expires_in=HOUR)
+        clock.advance(HOUR)
+        await queue.wait(latest)
+
+    assert [letter.task.id for letter in await queue.dead_letters()] == [latest]
+
+
+@atomic_only
+async def test_a_passed_task_that_stops_its_group_is_a_dead_letter(queue):
+    """S16.9, S32.10."""
+    failed = await queue.enqueue(Other(), group="g", in_order=True)
+    await queue.enqueue(Work(), group="g", in_order="skip_failed")
+
+    await run_all(queue)
+
+    assert [letter.task.id for letter in await queue.dead_letters()] == [failed]
+
+
 @memory_only
 @pytest.mark.parametrize(
     ("retry_if", "attempts"),
@@ -175,7 +198,7 @@ async def test_retry_if_takes_exception_classes(make_queue, retry_if, attempts):
 
 
 @memory_only
-@pytest.mark.parametrize("retry_if", [int, (OSError, "ValueError"), OSError | None])
+@pytest.mark.parametrize("retry_if", [int, [OSError], (OSError, "ValueError"), OSError | None])
 async def test_retry_if_refuses_other_classes(make_queue, retry_if):
     with pytest.raises(TypeError, match="retry_if must be an exception class"):
         make_queue().register(Work, succeed, retry_if=retry_if)

@@ -80,6 +80,17 @@ async def test_a_double_click_on_a_graph_runs_once(queue, ran, is_reversed):
     assert ran == [Other(), Work()]
 
 
+async def test_a_double_click_on_a_chain_runs_the_link_with_the_key_once(queue, ran):
+    ids = []
+    for n in 1, 1, 2:
+        graph = TaskGraph()
+        graph.add(Other(n), name="prepare")
+        graph.add(Work(), name="charge", depends_on=["prepare"], deduplication_key="order")
+        ids.append((await queue.enqueue_graph(graph))["charge"])
+
+    assert ids[0] == ids[1] != ids[2]
+
+
 async def test_two_functions_with_one_key_in_one_call_both_run(queue, ran):
     graph = TaskGraph()
     for call in Work(), Other(), Work():
@@ -213,21 +224,23 @@ async def test_a_queue_beside_the_consumer_extends_the_holder_and_leaves_no_task
     assert ran == [Work()]
 
 
-@pytest.mark.parametrize(("minutes", "statuses"), [(5, ["completed"]), (15, ["cancelled", "completed"])])
-async def test_the_reserve_of_an_enqueuer_runs_only_if_the_holder_has_expired(
-    programs, clock, note, ran, minutes, statuses
+@pytest.mark.parametrize("calls", [3, 60])
+async def test_the_calls_of_an_enqueuer_during_an_outage_run_once_under_their_id(
+    programs, clock, note, ran, calls
 ):
     queue = await programs.open()
     queue.register(Work, note)
     with closing(sqlite3.connect(programs.path)) as db, db:
         enqueue = SqliteEnqueuer(db, queue).enqueue
-        ids = {enqueue(Work(), deduplication_key="k", try_for=limit * MINUTE) for limit in (10, 20, 30)}
-    clock.advance(minutes * MINUTE)
+        ids = set()
+        for _ in range(calls):
+            ids.add(enqueue(Work(), deduplication_key="k", try_for=10 * MINUTE))
+            clock.advance(MINUTE)
 
     await run_all(queue)
 
-    assert (len(ids), ran) == (1, [Work()])
-    assert [one.status for one in await queue.get_tasks()] == statuses
+    assert ran == [Work()]
+    assert [(one.id, one.status) for one in await queue.get_tasks()] == [(*ids, "completed")]
 
 
 async def test_a_reserve_goes_with_its_inputs(programs):

@@ -265,10 +265,8 @@ class Mistakes(TestCase):
             finished(jobs.add_user, "ada")
         self.assertIn("the writes of a task are rolled back", log.output[0])
 
-    def test_a_class_as_retry_if_gets_the_warning_of_the_queue(self):
-        with self.assertLogs("durable_queue") as log:
-            finished(jobs.retry_by_class)
-        self.assertIn("retry_if", log.output[0])
+    def test_a_class_as_retry_if_retries_no_other_error(self):
+        self.assertEqual(finished(jobs.retry_by_class).attempts, 1)
 
     def test_a_missing_row_has_its_class(self):
         self.assertIs(finished(tasks.welcome, 404).errors[0].exception_class, User.DoesNotExist)
