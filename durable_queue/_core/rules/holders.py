@@ -57,6 +57,7 @@ class Holders:
         self._new_by_key: dict[str, list[StoredTask]] = {}
         self._stand_ins: dict[str, StoredTask] = {}
         self._extensions: list[tuple[str, StoredTask]] = []
+        self._extensions_of_new: list[tuple[str, StoredTask]] = []
 
     async def take(
         self, draft: Draft, record: StoredTask, id_of: Mapping[str, str]
@@ -75,6 +76,7 @@ class Holders:
         new = self._new_by_key.setdefault(key, [])
         if holder := next(filter(is_same_work, reversed(new)), None):
             self._stand_ins[record.id] = holder
+            self._extensions_of_new.append((holder.id, record))
             return holder.id, None
 
         def suffices(first: StoredTask) -> bool:
@@ -187,16 +189,22 @@ class Holders:
         for holder_id, record in self._extensions:
             await extend(tx, await tx.require(holder_id), record)
 
-    def finish_takeovers(self) -> None:
-        """Forget the steps of the replaced tasks. This comes last, so that a refused call changes nothing.
+    async def finish(self) -> None:
+        """Make the remaining changes that `take` has decided on, after the new records are put.
 
         Raises:
-            CancelledKeysError: this transaction may only insert.
+            CancelledKeysError: a draft takes over a key, and this transaction may only insert. This comes last, so that
+                no cancelled task is deleted for a call that is then refused.
         """
-        if self._access is not Access.CONSUMER:
+        tx = self._tx
+        if self.cancelled and not self._access.may_change():
             raise CancelledKeysError(self.cancelled)
-        if self._tx.storage.has_steps:
-            self._tx.forgotten += tuple(self.cancelled)
+        for holder_id, record in self._extensions_of_new:
+            holder = await tx.require(holder_id)
+            if not holder.status.is_terminal and has_later_limit(record, holder):
+                await extend(tx, holder, record)
+        if self.cancelled and tx.storage.has_steps:
+            tx.forgotten += tuple(self.cancelled)
 
     def stand_in_for(self, record: StoredTask) -> StoredTask | None:
         """Return the task for which `take` has dropped a record with a deduplication key, or None."""

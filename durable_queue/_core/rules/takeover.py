@@ -64,11 +64,13 @@ async def cut_off_dependents(tx: Transaction, ids: Collection[str]) -> None:
 
 
 def in_place_of(cancelled: StoredTask, call: StoredTask) -> StoredTask:
-    """Return the record of a call with another default idempotency key. A service may have seen the old one."""
+    """Return the record of a call with another default idempotency key, and with other references for hand-offs.
+
+    A service may have seen the old ones, and may still report about the cancelled work.
+    """
     seed = f"{effect_key(cancelled)} {to_micros(cancelled.created_at)} {cancelled.sequence}"
-    return changed(
-        call, idempotency_key=call.idempotency_key or blake2b(seed.encode(), digest_size=16).hexdigest()
-    )
+    key = call.idempotency_key or blake2b(seed.encode(), digest_size=16).hexdigest()
+    return changed(call, idempotency_key=key, attempts_reset=True)
 
 
 def with_new_idempotency_keys(drafts: Sequence[Draft], cancelled: Mapping[str, StoredTask]) -> list[Draft]:
