@@ -65,6 +65,7 @@ class Item:
         references: for each that its handlers have taken, its text if S9.3 gives one.
         reference: the index among them of its last hand-off, until the next start.
         was_set_back: whether its count of attempts has ever gone back.
+        was_reopened: whether it has ever come back after its end.
         steps: the stored results by name.
         steps_used: the names that this attempt has used.
         reason: the type of the last recorded failure.
@@ -113,6 +114,7 @@ class Item:
     held: bool = False
     has_started: bool = False
     was_set_back: bool = False
+    was_reopened: bool = False
     references: tuple[str | None, ...] = ()
     reference: int | None = None
     result: Any = None
@@ -196,6 +198,15 @@ class Item:
     def can_resume(self) -> bool:
         """Whether it comes back with a task that depends on it (S23.6)."""
         return self.with_parent and (self.status == "cancelled" or (self.holds_slot and self.asked_to_stop))
+
+    @property
+    def may_count_as_reopened(self) -> bool:
+        """S6.3: whether it is left open if a retry does nothing or is refused. A record does not tell its whole past."""
+        if self.status in (*REOPENABLE, "retryScheduled") or self.asked_to_stop:
+            return False
+        if self.was_reopened:
+            return self.status == "completed" and self.interruptions > 0
+        return self.was_set_back and self.reason is not None
 
     @property
     def holds_slot(self) -> bool:
@@ -328,7 +339,8 @@ class Oracle:
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
         ids, new_names = self._reached(plan, first)
         returned = tuple(ids[use.task] for use in plan.returned)
-        idle = {one for one in ids.values() if one in self.items and self.items[one].is_set_aside}
+        kept = self.items.keys() - {ids[name] for name in new_names}
+        idle = {one for one in ids.values() if one in kept and self.items[one].is_set_aside}
         new: dict[str, Item] = {}
         for name in new_names:
             node, task_id = nodes[name], ids[name]
@@ -340,6 +352,9 @@ class Oracle:
                 node=node,
                 place=(created, None, task_id),
                 is_from_elsewhere=elsewhere,
+                # S9.3: a late report about the cancelled task that it replaces must not fit it.
+                was_set_back=task_id in self.items,
+                references=self.items[task_id].references if task_id in self.items else (),
                 is_input=name not in first,
                 is_input_of_root=name not in first and parents[name] is None,
                 inherits_group=node.group is not None and plan.nodes[name].group is None,
@@ -370,7 +385,7 @@ class Oracle:
         added = {item.id: item.depends_on for item in new.values()} | ({by.id: returned} if by else {})
         if _closes_ring(everything, added):
             raise RefusedError("DependencyCycleError")
-        self.items |= new
+        self.items = {one: item for one, item in self.items.items() if one in kept} | new
         self.events += [("TaskEnqueued", task_id) for task_id in new]
         if held:
             by.held_spawns |= {plan.ids[name] for name in plan.asked} & new.keys()
@@ -497,15 +512,26 @@ class Oracle:
 
     def _reached(self, plan: Plan, first: list[str]) -> tuple[dict[str, str], list[str]]:
         """S22.6: return the id for each name that is reached, and the names of the tasks that are new."""
-        names, new = list(first), {}
+        names, new, decided = list(first), {}, set()
         for name in names:
             inputs = plan.nodes[name].inputs
-            if plan.ids[name] not in self.items and plan.ids[name] not in new:
+            is_first = plan.ids[name] not in decided
+            decided.add(plan.ids[name])
+            if is_first and self._is_free_for(plan.nodes[name], plan.ids[name]):
                 new[plan.ids[name]] = name
                 names += dict.fromkeys(use.task for use in inputs if use.task not in names)
                 if not self._keeps_children and {use.task for use in inputs} - _without_default(inputs):
                     raise RefusedError("NotImplementedError")
         return {name: plan.ids[name] for name in names}, list(new.values())
+
+    def _is_free_for(self, node: Node, task_id: str) -> bool:
+        """S22.6: whether no task has an id, or a cancelled one with other arguments."""
+        item = self.items.get(task_id)
+        if item is None or item.node.arguments == node.arguments:
+            return item is None
+        if item.holds_slot and item.asked_to_stop and not item.with_parent:
+            raise RefusedError("TaskStateError")
+        return item.status == "cancelled"
 
     def learn_sequences(self, sequences: Mapping[str, int]) -> None:
         """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""
@@ -556,15 +582,16 @@ class Oracle:
                 item.place, item.written_at = (now, *item.place[1:]), now
                 self._set_time(item, now + item.every)
 
-    def cancel(self, task_id: str, *, force: bool) -> bool:
-        """S6.1, S6.11, S23.7."""
+    def cancel(self, task_id: str, *, force: bool | None = None) -> bool:
+        """S6.1, S6.9, S6.11, S23.7."""
         item = self._known(task_id)
         if (item.status, item.error_type) == ("cancelled", "DependencyFailedError"):
             cause, on_purpose = (
                 self.items.get(self._causes[task_id]),
                 ("TaskCancelledError", "TaskExpiredError"),
             )
-            if cause and cause.status != "cancelled" and cause.error_type not in on_purpose:
+            was_cancelled = cause and (cause.status == "cancelled" or cause.asked_to_stop)
+            if cause and not was_cancelled and cause.error_type not in on_purpose:
                 item.is_confirmed, item.with_parent = True, False
         is_in_time = item.status not in ("completed", "failed")
         self._cancel_trees([item], force=force)
@@ -578,11 +605,11 @@ class Oracle:
         """S4.5: of several tasks that have ended together, any may be named as the cause."""
         self._causes = causes
 
-    def cancel_group(self, group: str) -> int:
-        """S6.2, S23.7."""
+    def cancel_group(self, group: str, *, force: bool | None = None) -> int:
+        """S6.2, S6.9, S23.7."""
         members = self._chosen(None, group)
         active = {item.id for item in members if item.is_active}
-        return len(active & self._cancel_trees(members, is_group=True))
+        return len(active & self._cancel_trees(members, is_group=True, force=force))
 
     def _below(
         self, roots: Sequence[Item], follows=lambda item: item.is_owned, edges=lambda item: item.taken
@@ -616,7 +643,7 @@ class Oracle:
         return reached, ((tree.keys() - named) | (below if is_group else set())) - needed
 
     def _cancel_trees(
-        self, chosen: Sequence[Item], *, is_group: bool = False, force: bool = False
+        self, chosen: Sequence[Item], *, is_group: bool = False, force: bool | None = False
     ) -> set[str]:
         """S23.7: again and again, since a task outside may fall too."""
         done: set[str] = set()
@@ -673,8 +700,11 @@ class Oracle:
         return sum(item.is_active for item in items)
 
     def retry(self, task_id: str, **options: Any) -> str:
-        """S6.7, S14.19: a retry by its id."""
-        self._retry_now(task_id, **options)
+        """S6.3, S6.7, S14.19: a retry by its id."""
+        item = self._known(task_id)
+        is_on_its_way = item.status not in (*REOPENABLE, "retryScheduled") and not item.asked_to_stop
+        if options.get("fresh") or not (item.was_reopened and is_on_its_way):
+            self._retry_now(task_id, **options)
         self.end_pause(task_id)
         return task_id
 
@@ -691,7 +721,7 @@ class Oracle:
                 one.due = None if one.has_turn_time and one.waits_for_turn else one.due
 
     def _retry(
-        self, task_id: str, *, dependents: bool = False, causes: bool = False, fresh: bool = False
+        self, task_id: str, *, dependents: bool = True, causes: bool = False, fresh: bool = False
     ) -> None:
         """S6.3, S6.7, S6.8, S20.4, S23.6."""
         item = self._known(task_id)
@@ -703,7 +733,7 @@ class Oracle:
             return
         if item.status not in REOPENABLE:
             raise RefusedError("TaskStateError")
-        is_strict, causes = causes, causes or bool(item.children)
+        causes = causes or bool(item.children)
         if fresh and item.children:
             self._start_afresh(item)
         blockers = self._obstacles(item)
@@ -720,25 +750,18 @@ class Oracle:
             - left
         ):
             left |= fallen
-        is_tree = causes or has_failed_inputs
-        before, announced = self.saved(), len(self.events)
-        try:
-            self._reopen_all(task_id, left, needed)
-        except RefusedError:
-            if is_strict or not is_tree:
-                raise
-            self.go_back(before, announced)
-            own = needed | (left & {one.id for one in self._below([self.items[task_id]])})
-            self._reopen_all(task_id, own, needed)
+        self._reopen_all(task_id, left, needed)
 
     def _reopen_all(self, task_id: str, ids: set[str], needed: set[str]) -> None:
         """Reopen what can be, and refuse if that is not the task itself, or if a needed task is deleted."""
         for item in _dependencies_first([*self._in_order(needed), *self._in_order(ids - needed)]):
             obstacles = self._obstacles(item)
-            if item.status in REOPENABLE and not obstacles:
+            if item.id not in needed:
+                self._reopen_if_possible([item])
+            elif item.status in REOPENABLE and not obstacles:
                 self._reopen(item)
             elif item.status in REOPENABLE and (
-                item.id == task_id or (item.id in needed and obstacles - item.turn - self.items.keys())
+                item.id == task_id or obstacles - item.turn - self.items.keys()
             ):
                 raise RefusedError("TaskStateError")
 
@@ -799,7 +822,7 @@ class Oracle:
             raise RefusedError("TaskStateError")
         self._reopen_if_possible(needed)
 
-    def replay(self, reason: str, *, dependents: bool) -> tuple[int, int]:
+    def replay(self, reason: str, *, dependents: bool = True) -> tuple[int, int]:
         """S16.10: return how many were replayed and how many refused."""
         replayed, refused = 0, []
         letters = [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]
@@ -852,13 +875,14 @@ class Oracle:
         del self.items[task_id]
 
     def purge(self, status: str) -> int:
-        """S6.4, S23.9."""
+        """S6.4, S23.9: a completed task also stays for the retry of a dependent."""
+        needy = (*ACTIVE, *REOPENABLE) if status == "completed" else ACTIVE
         gone = [
             item.id
             for item in self.items.values()
             if item.status == status
             and not item.held_spawns
-            and not any(other.is_active for other in self._dependents(item.id))
+            and not any(other.status in needy for other in self._dependents(item.id))
             and not self._is_kept_for_group(item)
         ]
         for task_id in gone:
@@ -894,6 +918,9 @@ class Oracle:
         reference = self.take_reference(task_id) if how == "hand off" else None
         was_resumed = self._was_resumed(item)
         reason, wait = "ValueError", None
+        if how == "look and return":
+            # S5.10. A request that was withdrawn has still reached the handler.
+            how, reason = "raise" if item.asked_to_stop or was_resumed else "return", "TaskCancelledError"
         if how in PAUSES:
             # The pause begins whatever becomes of the task.
             how, reason, wait = "raise", "RetryAfter", self._begin_pause(item, how)
@@ -914,6 +941,8 @@ class Oracle:
         item.reference = reference
         if how == "return":
             item.result = f"{SECRET} of {item.id} in attempt {item.attempts}"
+            if item.asked_to_stop:
+                self._end_dependents(item)
             self._end(item, "completed")
         elif how == "raise":
             self._fail(item, reason, wait)
@@ -926,6 +955,13 @@ class Oracle:
             self.events.append(("TaskPostponed", item.id))
         else:
             self.events.append(("TaskHandedOff", item.id))
+
+    def _end_dependents(self, item: Item) -> None:
+        """S6.17: the tasks that wait for it and need it end as after its cancel."""
+        item.status, item.roots = "cancelled", frozenset([item.id])
+        for other in self._dependents(item.id):
+            if other.status == "waiting" and item.id in self._blockers(other):
+                self._judge([other.id])
 
     def _begin_pause(self, item: Item, how: str) -> timedelta:
         """S14.16, S14.17: return the length of this pause, which does not end a longer one."""
@@ -1000,7 +1036,7 @@ class Oracle:
         for item in map(self.items.get, self.running):
             if item.node.type == "once" and not item.asked_to_stop:
                 self._was_resumed(item)
-                self._fail(item, "TaskInterruptedError")
+                self._end(item, "failed", "TaskInterruptedError")
             else:
                 self._take_back(item)
         # S18.3: a stop also ends the wait after the start.
@@ -1035,7 +1071,8 @@ class Oracle:
             item = self.items[task_id]
             self._was_resumed(item)
             item.interruptions += 1
-            if item.interruptions > MOST_INTERRUPTIONS and not item.asked_to_stop:
+            is_final = item.node.type == "once" or item.interruptions > MOST_INTERRUPTIONS
+            if is_final and not item.asked_to_stop:
                 self._end(item, "failed", "TaskInterruptedError")
             elif item.node.type in RERUN and not item.asked_to_stop:
                 self._requeue(item)
@@ -1351,13 +1388,13 @@ class Oracle:
             for span, most in RATES.items()
         )
 
-    def _cancel(self, items: Sequence[Item], below: Collection[str] = (), *, force: bool) -> None:
+    def _cancel(self, items: Sequence[Item], below: Collection[str] = (), *, force: bool | None) -> None:
         for item in items:
             if item.is_active and not (item.asked_to_stop and item.id in below):
                 item.with_parent = item.id in below
             if item.holds_slot:
                 item.asked_to_stop = True
-                item.is_forced = force
+                item.is_forced = item.node.type != "once" if force is None else force
             elif item.is_active:
                 self._end(item, "cancelled", "TaskCancelledError")
 
@@ -1397,7 +1434,7 @@ class Oracle:
         self._resume(self._resumable(item))
         if self._blockers(item):
             raise RefusedError("TaskStateError")
-        item.status = "waiting"
+        item.status, item.was_reopened = "waiting", True
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
         item.expires = item.limit = None

@@ -86,6 +86,11 @@ class Node:
         return f"{SECRET}{self.version or ''}"
 
     @property
+    def arguments(self) -> tuple[object, ...]:
+        """S22.6: all by which the arguments of two calls can differ. Whose outputs they take does not count."""
+        return self.secret, self.lane, [use.has_default for use in self.inputs]
+
+    @property
     def start_within(self) -> timedelta | None:
         """How long its first attempt may be in coming."""
         return min(filter(None, (self.expires_in, self.try_for)), default=None)

@@ -16,6 +16,7 @@ HOUR = timedelta(hours=1)
 ENDS = ("return",) * 6 + ("raise", "hand off", "postpone")
 
 REMEDIES = (
+    *("ask", "ask group", "finish in spite", "give up", "call again", "retry twice"),
     *("cancel", "force", "cancel leaf", "cancel group", "hold", "release", "delete", "purge", "purge failed"),
     *("retry", "undo", "fresh", "retry leaf", "repair upwards", "retry causes") * 2,
     *("hold tree", "interrupt", "release tree", "hold group", "release group", "cancel user", "retry user"),
@@ -106,6 +107,7 @@ class _Dice(Random):
         return Node(
             name=name,
             type=type_,
+            version=self._maybe(0.3, 2) if key and key[0] == "k" else None,
             lane=self._maybe(0.8, "a", "b") if type_ == "limited" else None,
             inputs=inputs,
             priority=self._maybe(self._extras, 0, 1, 2),

@@ -93,7 +93,7 @@ class PersistQueue:
             item = self._queue.get(block=False, raw=True)
         else:
             # From where it was: without, it reads past all that is acknowledged.
-            item = self._queue.get(block=False, raw=True, id=self._last, next_in_order="skip_failed")
+            item = self._queue.get(block=False, raw=True, id=self._last, next_in_order=True)
         self._last = item["pqid"]
         self._queue.ack(id=self._last)
 

@@ -94,9 +94,10 @@ class History:
         for ask in self.about(*ENQUEUES):
             ids |= ids_of(ask)
             for node in ask.facts["nodes"] if ask.is_answered else ():
-                # One that was folded onto an earlier task has no dependencies of its own.
-                needs = dict.fromkeys(ids[name] for name in node["needs"])
-                self.needs.setdefault(ids[node["name"]], tuple(needs))
+                # One that was folded onto another task has no dependency which that task lacks (S2.3).
+                needs, task_id = tuple(dict.fromkeys(ids[name] for name in node["needs"])), ids[node["name"]]
+                if task_id not in stored or stored[task_id].payload["name"] == node["name"]:
+                    self.needs.setdefault(task_id, needs)
         for task in stored.values():
             self.needs.setdefault(task.id, task.depends_on)
 

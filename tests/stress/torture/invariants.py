@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from itertools import pairwise
 from typing import TypeAlias
 
 from durable_queue import StoredTask
@@ -16,7 +17,7 @@ DEPENDENCY = "DependencyFailedError"
 def enqueued_tasks_are_there(history: History, stored: Stored) -> Iterator[str]:
     """S2.1, S2.6: what was acknowledged is stored as it was asked for; of what was not, all or nothing is."""
     for task in stored.values():
-        # A successor also waits for the holder of its key that was being cancelled (S2.10).
+        # A successor also waits for the holders of its key that could not stand for it (S2.10).
         if task.depends_on != tuple(dict.fromkeys([*history.needs[task.id], *sorted(task.behind)])):
             yield f"{told(task)} depends on {task.depends_on} and not on {history.needs[task.id]}"
         for holder in (stored[id_] for id_ in task.behind if id_ in stored):
@@ -61,9 +62,25 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
         # A task of its key that had already failed when `depends_on` named it counts like any other dependency.
         needed = (task.behind - task.tolerated).intersection(history.needs[task.id])
         others |= {id_: "completed" for id_ in task.behind - needed if stored[id_].status.is_terminal}
-        expected = expected_status(task.id, edges, policies, others)
+        insisted = [id_ for id_ in set(task.depends_on) - task.behind if _has_insisted(stored[id_])]
+        expected = expected_status(task.id, edges, policies, others | dict.fromkeys(insisted, "cancelled"))
+        # S6.17: only the tasks that were waiting then have ended as after a cancel.
+        if shown != expected and not all(_has_waited_for(history, task, id_) for id_ in insisted):
+            expected = expected_status(task.id, edges, policies, others)
         if shown != expected:
             yield f"{told(task)} should be {expected} by its dependencies"
+
+
+def _has_insisted(task: StoredTask) -> bool:
+    return task.status.value == "completed" and task.cancel_requested
+
+
+def _has_waited_for(history: History, task: StoredTask, dependency: str) -> bool:
+    """Whether a task was stored before the handler of a dependency returned, and no retry has reached it since."""
+    stored_at, returned_at = history.places(task.id, "TaskEnqueued"), history.places(dependency, "return")
+    return (
+        bool(stored_at and returned_at) and max(*stored_at, history.last_reopening(task.id)) < returned_at[-1]
+    )
 
 
 def announced_ends_are_stored(history: History, stored: Stored) -> Iterator[str]:
@@ -90,6 +107,15 @@ def attempts_are_counted(history: History, stored: Stored) -> Iterator[str]:
         for attempts in series:
             if sum(Counter(attempts).values()) - len(set(attempts)) > put_backs:
                 yield f"{told(task)} has started attempts {attempts} and was put back {put_backs} times"
+
+
+def nothing_interrupted_runs_again(history: History, stored: Stored) -> Iterator[str]:
+    """S7.2, S7.11: with ``rerun_interrupted=False``, only a retry by hand repeats a handler that was cut off."""
+    for task in stored.values():
+        if task.type == "once" and history.last_reopening(task.id) == -1:
+            places = history.places(task.id, "start", "raise", "hand off")
+            if ("start", "start") in pairwise(history.lines[place]["kind"] for place in places):
+                yield f"{told(task)} was cut off and begun again"
 
 
 def a_key_has_one_holder(_: History, stored: Stored) -> Iterator[str]:
@@ -163,6 +189,7 @@ def ends_have_a_reason(history: History, stored: Stored) -> Iterator[str]:
     for task in stored.values():
         spent = task.attempts == task.retry_policy.max_attempts or task.interruptions > 3
         kind = _error_of(task)
+        spent |= (task.type, kind) == ("once", "TaskInterruptedError")
         if task.status.value == "completed":
             returned = {history.lines[place]["result"] for place in history.places(task.id, "return")}
             expected = f"{task.payload['name']} in attempt {task.attempts}"
@@ -203,6 +230,7 @@ INVARIANTS: tuple[Callable[[History, Stored], Iterator[str]], ...] = (
     statuses_follow_from_dependencies,
     announced_ends_are_stored,
     attempts_are_counted,
+    nothing_interrupted_runs_again,
     a_key_has_one_holder,
     cancellations_are_kept,
     retries_are_kept,

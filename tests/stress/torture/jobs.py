@@ -23,6 +23,8 @@ class Until(Enum):
     """Until somebody asks it to stop."""
     THE_END = "the end"
     """Until its coroutine is cancelled, or its process ends."""
+    TOLD = "told"
+    """Until the scenario lets it return. It does not look for a request to stop."""
 
 
 @attrs.frozen
@@ -57,6 +59,13 @@ class Rerun(Job):
     task_type = "rerun"
 
 
+@attrs.frozen
+class Once(Job):
+    """The same for a type that an interruption fails, whatever its retries (S7.2)."""
+
+    task_type = "once"
+
+
 @task
 async def piece(name: str) -> str:
     return name
@@ -71,7 +80,7 @@ class Handlers:
 
     Attributes:
         whole: the root of a tree. It returns two children, which wait for a minute.
-        may_return: lets a patient `whole` return.
+        may_return: lets a patient `whole` return, and the jobs that wait until they are told.
     """
 
     def __init__(self, journal: Journal, *, patient: bool) -> None:
@@ -95,6 +104,7 @@ class Handlers:
         """Tell a queue of all of them."""
         queue.register(Job, self._work)
         queue.register(Rerun, self._work, rerun_interrupted=True)
+        queue.register(Once, self._work, rerun_interrupted=False)
         queue.register(Chore, partial(self._work_in_thread, self._crashes))
         queue.register(piece)
         queue.register(self.whole)
@@ -111,18 +121,25 @@ class Handlers:
     async def _work(self, job: Job, context: TaskContext) -> str | None:
         self._note_start(job, context)
         try:
-            await self._wait(job, context)
+            if await self._wait(job, context) and context.attempt > job.fails:
+                # S5.10: this is not noted as a return, because it must never become a result.
+                return "a part"
             return self._end(job, context)
         finally:
             self._journal.note("left", task_id=context.task_id)
 
-    async def _wait(self, job: Job, context: TaskContext) -> None:
+    async def _wait(self, job: Job, context: TaskContext) -> bool:
+        """Return whether the handler has seen a request to stop."""
         sees = await context.dependency_results()
         self._journal.note("saw", task_id=context.task_id, ids=sorted(sees))
         self._begun[job.name].set()
         if job.waits is not None and self._patient and job.name not in self._waited:
             self._waited.add(job.name)
-            await (context.wait_cancelled() if job.waits is Until.ASKED else asyncio.Event().wait())
+            if job.waits is Until.ASKED:
+                await context.wait_cancelled()
+                return True
+            await (self.may_return if job.waits is Until.TOLD else asyncio.Event()).wait()
+        return False
 
     def _work_in_thread(self, crashes: int, job: Chore, context: TaskContext) -> str | None:
         if crashes == self._crashes:

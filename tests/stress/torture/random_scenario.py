@@ -7,7 +7,7 @@ from itertools import count
 from typing import Any
 
 from durable_queue import DependencyFailurePolicy, RetryPolicy, TaskStatus
-from tests.stress.torture.jobs import ALWAYS, Chore, Job, Rerun, Until
+from tests.stress.torture.jobs import ALWAYS, Chore, Job, Once, Rerun, Until
 from tests.stress.torture.process_run import HOUR, SECOND, ProcessRun
 
 ACTS = 60
@@ -17,6 +17,8 @@ GROUPS = ("red", "blue")
 KEYS = ("one", "two", "three")
 NOTES = ("first note", "second note")
 """The keys of the replacing calls."""
+
+WAYS_TO_CANCEL = ({}, {"force": False}, {"force": False}, {"force": True})
 
 
 class RandomScenario:
@@ -103,15 +105,20 @@ class RandomScenario:
 
     async def _cancel(self) -> None:
         if self._chance.random() < 0.3:
-            await self._run.ask("cancel_group", group=self._chance.choice(GROUPS))
+            await self._run.ask(
+                "cancel_group", group=self._chance.choice(GROUPS), **self._chance.choice(WAYS_TO_CANCEL)
+            )
         for name in self._some_names(most=2):
-            await self._run.ask("cancel", name, force=self._chance.random() < 0.3)
+            await self._run.ask("cancel", name, **self._chance.choice(WAYS_TO_CANCEL))
+        # The handlers that wait until they are told return now, whether they were cancelled or not.
+        self._run.handlers.may_return.set()
+        self._run.handlers.may_return.clear()
 
     async def _retry(self) -> None:
         for name in self._some_names(most=6):
-            # A retry by hand would run the old arguments of a note again, as it may.
+            # After a purge of the newer note, a retry by hand would run the old arguments again, as it may.
             if not name.startswith("note"):
-                await self._run.ask("retry", name, dependents=True)
+                await self._run.ask("retry", name)
 
     async def _report(self) -> None:
         for task in await self._run.queue.hand_offs():
@@ -138,7 +145,7 @@ class RandomScenario:
         await self._run.ask("start")
 
     def _job(self) -> Job:
-        kind = self._chance.choice([Job, Job, Job, Rerun, Chore])
+        kind = self._chance.choice([Job, Job, Job, Rerun, Once, Chore])
         return kind(
             f"job {next(self._names)}",
             fails=self._chance.choice([0, 0, 0, 0, 1, ALWAYS]),

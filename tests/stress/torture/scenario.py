@@ -4,7 +4,7 @@ from datetime import timedelta
 from typing import Any
 
 from durable_queue import DependencyFailurePolicy, RetryPolicy, TaskStatus
-from tests.stress.torture.jobs import ALWAYS, Chore, Job, Rerun, Until
+from tests.stress.torture.jobs import ALWAYS, Chore, Job, Once, Rerun, Until
 from tests.stress.torture.process_run import HOUR, SECOND, ProcessRun
 
 FAIL, RUN = DependencyFailurePolicy.FAIL, DependencyFailurePolicy.RUN
@@ -20,6 +20,7 @@ async def play(run: ProcessRun) -> None:
     await run_graphs(run)
     await report_hand_offs(run)
     await cancel(run)
+    await complete_in_spite_of_a_cancel(run)
     await let_expire(run)
     await set_the_clock_back(run)
     await fold(run)
@@ -33,6 +34,7 @@ async def leave_an_earlier_crash(run: ProcessRun) -> None:
     await run.enqueue_all([Job("lost", waits=Until.THE_END), Job("lost too", waits=Until.THE_END)])
     await run.enqueue(Job("kept", waits=Until.THE_END), retry_policy=TWICE)
     await run.enqueue(Rerun("rerun", waits=Until.THE_END))
+    await run.enqueue(Once("only once", waits=Until.THE_END), retry_policy=TWICE)
     await run.enqueue(Job("unwanted", waits=Until.THE_END), retry_policy=TWICE)
     await run.enqueue(Rerun("unwanted rerun", waits=Until.THE_END))
     await run.enqueue_graph(
@@ -41,11 +43,11 @@ async def leave_an_earlier_crash(run: ProcessRun) -> None:
         node("in spite of lost", "lost", "lost too", "failed with lost", on_dependency_failure=RUN),
         node("after rerun", "rerun", "kept"),
     )
-    run.renew(slots=6)
+    run.renew(slots=7)
     await run.ask("start")
-    await run.begun("lost", "lost too", "kept", "rerun", "unwanted", "unwanted rerun")
-    await run.ask("cancel", "unwanted")
-    await run.ask("cancel", "unwanted rerun")
+    await run.begun("lost", "lost too", "kept", "rerun", "only once", "unwanted", "unwanted rerun")
+    await run.ask("cancel", "unwanted", force=False)
+    await run.ask("cancel", "unwanted rerun", force=False)
     await run.crash()
     run.renew()
 
@@ -106,15 +108,24 @@ async def cancel(run: ProcessRun) -> None:
     await run.enqueue(Job("outside"), depends_on=["member", "pending"], on_dependency_failure=FAIL)
     await run.enqueue(Job("waiting member"), depends_on=["handed off"], group="members")
     await run.enqueue(Job("obeys", waits=Until.ASKED, fails=ALWAYS), retry_policy=TWICE, priority=2)
-    await run.enqueue(Job("insists", waits=Until.ASKED), priority=2)
-    await run.begun("obeys", "insists")
+    await run.enqueue(Job("gives up", waits=Until.ASKED), priority=2)
+    await run.begun("obeys", "gives up")
     await run.ask("cancel", "unwanted 2")
     await run.ask("cancel", "unwanted 1")
-    await run.ask("cancel", "obeys")
-    await run.ask("cancel", "insists")
+    await run.ask("cancel", "obeys", force=False)
+    await run.ask("cancel", "gives up", force=False)
     await run.ask("cancel", "undone")
     await run.ask("cancel_group", group="members")
-    await run.ended("obeys", "insists")
+    await run.ended("obeys", "gives up")
+
+
+async def complete_in_spite_of_a_cancel(run: ProcessRun) -> None:
+    """Have a cancelled handler return without having looked, which ends its dependent all the same."""
+    await run.enqueue_chain([Once("insists", waits=Until.TOLD), Job("after it")])
+    await run.begun("insists")
+    await run.ask("cancel", "insists")
+    run.handlers.may_return.set()
+    await run.ended("after it")
 
 
 async def let_expire(run: ProcessRun) -> None:
@@ -144,8 +155,10 @@ async def set_the_clock_back(run: ProcessRun) -> None:
 
 async def fold(run: ProcessRun) -> None:
     """Enqueue with keys that are held, alone and within a graph, and with one that is free again."""
-    await run.enqueue(Job("holder"), deduplication_key="k", delay=SECOND)
+    await run.enqueue(Job("holder"), deduplication_key="k", delay=2 * SECOND, expires_in=SECOND)
+    # The holder would expire, unless it gets the limit of this call.
     await run.enqueue(Job("folded"), deduplication_key="k")
+    await run.enqueue(Chore("other function"), deduplication_key="k")
     await run.enqueue_graph(
         (Job("folded node"), {"deduplication_key": "k"}),
         node("after folded", "folded node"),
@@ -153,8 +166,8 @@ async def fold(run: ProcessRun) -> None:
         (Job("folded inside"), {"deduplication_key": "l"}),
         node("after all", "folded inside", "folded node"),
     )
-    run.clock.advance(SECOND)
-    await run.ended("after all")
+    run.clock.advance(2 * SECOND)
+    await run.ended("after all", "other function")
     await run.enqueue(Job("next holder"), deduplication_key="k")
 
 
@@ -164,7 +177,7 @@ async def reopen(run: ProcessRun) -> None:
     await run.enqueue(Job("with both"), depends_on=["then", "once"], on_dependency_failure=FAIL)
     await run.ended("at last", "with both")
     await run.ask("retry", "then")
-    await run.ask("retry", "once", dependents=True, retry_policy=TWICE)
+    await run.ask("retry", "once", retry_policy=TWICE)
     await run.ended("at last", "with both")
 
 

@@ -23,8 +23,9 @@ COMPLETED, FAILED, CANCELLED = TaskStatus.COMPLETED, TaskStatus.FAILED, TaskStat
 
 def job(name: str, status: TaskStatus = PENDING, **fields: Any) -> StoredTask:
     """Make the record of a job whose id is its name."""
+    fields.setdefault("type", "job")
     return StoredTask(
-        id=name, type="job", payload={"name": name}, status=status, created_at=NOW, updated_at=NOW, **fields
+        id=name, payload={"name": name}, status=status, created_at=NOW, updated_at=NOW, **fields
     )
 
 
@@ -121,6 +122,21 @@ CASES: dict[str, Case] = {
         [{"kind": "process run"}, line("start"), {"kind": "process run"}, line("start")],
         [DONE],
         [job("b")],
+    ),
+    "a task that runs once is begun again": (
+        invariants.nothing_interrupted_runs_again,
+        [line("start"), {"kind": "process run"}, line("start", attempt=2)],
+        [job("a", type="once")],
+        [job("a")],
+    ),
+    "a dependent goes on after a cancel": (
+        invariants.statuses_follow_from_dependencies,
+        [line("TaskEnqueued", task_id="b"), line("return")],
+        [job("a", COMPLETED, cancel_requested=True), job("b", depends_on=["a"])],
+        [
+            job("a", COMPLETED, cancel_requested=True),
+            job("b", CANCELLED, depends_on=["a"], last_failure=FELL),
+        ],
     ),
     "a key has two holders": (
         invariants.a_key_has_one_holder,

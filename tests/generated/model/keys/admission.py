@@ -1,6 +1,7 @@
 """The laws that say which call is stored, dropped or refused, and which task is reopened. Each judges one step."""
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from durable_queue import StoredTask, TaskStatus
@@ -13,10 +14,11 @@ from tests.generated.model.keys.step import (
     has_failed,
     has_fallen,
     is_active,
+    is_stopping,
     last_of,
-    needed_by,
     own_parts,
 )
+from tests.generated.model.oracle import NEVER
 from tests.generated.model.plans import CAPTURED, STORED_TYPES, Node, Plan, secret_of
 
 
@@ -25,6 +27,9 @@ def judge(step: Step) -> None:
     for task in step.after.values():
         if task.deduplication_key and is_active(task) and not is_active(step.before.get(task.id)):
             _joins_behind_a_holder(step, task)
+        assert not (task.is_reserve and is_active(task)), (
+            f"the consumer has left the reserve {task.id} (S2.23)"
+        )
         if (old := step.before.get(task.id)) and old.started_at:
             assert secret_of(task) == secret_of(old), (
                 f"{task.id} has started, and gets other arguments (S2.17)"
@@ -39,9 +44,11 @@ def judge(step: Step) -> None:
         elif isinstance(act, Replaced) and answer not in ("StorageError", "NotImplementedError"):
             _replaces_only_what_has_not_started(step, act, answer)
         elif isinstance(act, Retried):
-            _reopens_nothing_outdated(step, act)
+            _reopens_nothing_outdated(step)
             if answer != "StorageError":
                 _reopens_what_is_current(step, act)
+            if act.with_dependents:
+                _takes_the_dependents_along(step, act)
 
 
 def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
@@ -53,6 +60,7 @@ def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
     fellows = {one.id for one in others} - kept
     if old is None:
         may_follow = {one.id for one in step.after.values() if one.deduplication_key == key}
+        fellows = {one for one in fellows if not step.are_side_by_side(task, step.after[one])}
     else:
         earlier = list(step.after)[: list(step.after).index(task.id)]
         may_follow = fellows | kept.intersection([*old.depends_on, *(earlier if task.children else ())])
@@ -65,7 +73,7 @@ def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
 
 
 def _possible_refusals(step: Step, plan: Plan) -> Iterator[str]:
-    """S2.4, S2.6, S22.6, S22.11: yield the errors that an enqueue has a reason for."""
+    """S2.4, S2.6, S22.6: yield the errors that an enqueue has a reason for."""
     nodes, named = plan.nodes.values(), {one for node in plan.nodes.values() for one in node.depends_on}
     keys = [node.deduplication_key for node in nodes if node.deduplication_key]
     yield from ["StorageError", "NotImplementedError"]
@@ -73,7 +81,7 @@ def _possible_refusals(step: Step, plan: Plan) -> Iterator[str]:
         yield "TaskNotFoundError"
     if named & plan.nodes.keys() or len(keys) > len(set(keys)) or any(node.key for node in nodes):
         yield "DependencyCycleError"
-    if any(plan.nodes[use.task].deduplication_key for node in nodes for use in node.inputs):
+    if any(is_stopping(step.before.get(task_id)) for task_id in plan.ids.values()):
         yield "TaskStateError"
 
 
@@ -84,29 +92,62 @@ def _has_gone_on(step: Step, task_id: str) -> bool:
 
 
 def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: Any) -> None:
-    """S2.3, S2.10, S2.11: a call is dropped if a holder or an earlier task of the call does its work, and only then."""
-    plan, seen, stored = act.plan, set(), set()
+    """S2.3, S2.10, S2.11: a call is dropped if a holder or another task of the call does its work, and only then."""
+    plan, stored = act.plan, set()
     answers = {plan.asked[0]: answer} if isinstance(answer, str) else answer or {}
     names = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
+    new = [step.after[one] for one in plan.ids.values() if step.is_new(one)]
     for name in names:
         node, task_id = plan.nodes[name], plan.ids[name]
         # Several calls with one `key` have the same id, and only the first is stored.
         is_stored = step.is_new(task_id) and task_id not in stored
-        stored.add(task_id)
-        holders = step.holders(node.deduplication_key, step.before)
+        is_same_work = partial(_is_same_work, node, {answers.get(one, one) for one in node.depends_on})
+        holders = list(filter(is_same_work, step.holders(node.deduplication_key, step.before)))
         working = {one.id for one in holders if _will_do_the_work(step, one, node, act.by)}
-        if node.deduplication_key in seen:
-            assert not is_stored, f"{name} is stored, although an earlier task of its call has its key"
-        elif is_stored:
+        fellows = {one.id for one in filter(is_same_work, new)} - {task_id}
+        if is_stored and answers.get(name, task_id) == task_id:
+            # A node that another one names may be taken first.
+            is_named = any(name in one.depends_on for one in plan.nodes.values())
+            assert is_named or not fellows & stored, (
+                f"{name} is stored, although an earlier task of its call does that"
+            )
             # A storage that notices expiry late may have ended a holder in this very step (S8.2).
             last = [one.id for one in last_of(holders)]
             is_needless = all(one in working and is_active(step.after.get(one)) for one in last)
             assert not (last and is_needless), f"{name} is stored, although {last} will do the work"
-        elif node.deduplication_key:
-            assert working, f"{name} is dropped, although no task will do the work"
-            assert name not in answers or answers[name] in working, f"{answers[name]} will not do the work"
-        seen |= {node.deduplication_key} - {None}
+        elif node.deduplication_key and not is_stored:
+            able = working | fellows
+            assert able, f"{name} is dropped, although no task will do the work"
+            assert name not in answers or answers[name] in able, f"{answers[name]} will not do the work"
+            stand_ins = [step.after.get(one) for one in ([answers[name]] if name in answers else able)]
+            assert any(_lasts_as_long(step, one, node, act.by) for one in stand_ins), (
+                f"{name} is dropped for a task that expires sooner"
+            )
+        stored.add(task_id)
         names += dict.fromkeys(use.task for use in node.inputs if is_stored and use.task not in names)
+
+
+def _is_same_work(node: Node, dependencies: set[str], holder: StoredTask) -> bool:
+    """S2.3: whether a task has the deduplication key, the function and the dependencies of a call."""
+    has_key = node.deduplication_key is not None and holder.deduplication_key == node.deduplication_key
+    return (
+        has_key
+        and holder.type == STORED_TYPES.get(node.type, node.type)
+        and dependencies <= set(holder.depends_on)
+    )
+
+
+def _lasts_as_long(step: Step, holder: StoredTask | None, node: Node, spawner: str | None) -> bool:
+    """S2.23: whether a task can start whenever a call could. The limit of a parent bounds that of a child (S8.6)."""
+    if not is_active(holder):
+        return True
+    bound = (spawner and step.before[spawner].try_until) or NEVER
+    limit, start = (
+        min(bound, step.now + span if span else NEVER) for span in (node.try_for, node.start_within)
+    )
+    return (holder.try_until or NEVER) >= limit and (
+        holder.attempts > 0 or (holder.expires_at or NEVER) >= start
+    )
 
 
 def _will_do_the_work(step: Step, holder: StoredTask, node: Node, spawner: str | None) -> bool:
@@ -118,21 +159,12 @@ def _will_do_the_work(step: Step, holder: StoredTask, node: Node, spawner: str |
         is_active,
         lambda task: [one for one in task.output_ids if not task.tolerates(one)],
     )
-    gives_up = any(
-        one.cancel_requested or one.outlasts or _gets_no_attempt(one) for one in (holder, *needed.values())
-    )
+    gives_up = any(one.cancel_requested or one.outlasts for one in (holder, *needed.values()))
     has_begun = any(
         one.status is TaskStatus.RUNNING or one.children or one.id in step.with_steps or not is_active(one)
         for one in tree.values()
     )
     return not (gives_up or spawner in tree or (has_begun and not node.deduplicate_running))
-
-
-def _gets_no_attempt(task: StoredTask) -> bool:
-    """S8.4: whether a task waits for a time at which it may no longer start."""
-    is_waiting = is_active(task) and task.status is not TaskStatus.RUNNING and task.children is None
-    times = task.next_attempt_at, task.try_until
-    return is_waiting and None not in times and task.next_attempt_at >= task.try_until
 
 
 def _replaces_only_what_has_not_started(step: Step, act: Replaced, answer: str) -> None:
@@ -184,10 +216,10 @@ def _outcome_of_replacing(step: Step, node: Node, holder: StoredTask) -> str:
     return "TaskStateError" if depends else holder.id
 
 
-def _reopens_nothing_outdated(step: Step, act: Retried) -> None:
+def _reopens_nothing_outdated(step: Step) -> None:
     """S6.16: a later call that was cancelled counts if it is reopened."""
     reopened = {task.id for task in step.reopened}
-    for call in _outdated_calls(step, act, lambda later: later.id in reopened):
+    for call in _outdated_calls(step, lambda later: later.id in reopened):
         # S23.14: a call that was cancelled only with its owner comes back for any task that takes its output.
         if not call.cancelled_with_parent:
             outdated = {call.id, *(one.id for one in own_parts(step.before, call) if one.parent_id)}
@@ -196,11 +228,8 @@ def _reopens_nothing_outdated(step: Step, act: Retried) -> None:
 
 def _reopens_what_is_current(step: Step, act: Retried) -> None:
     """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if it is outdated or lacks its key."""
-    calls = _outdated_calls(step, act, act.is_chosen)
+    calls = _outdated_calls(step, act.is_chosen)
     excused = {*below(step.before, calls), *(call.id for call in calls)}
-    # The retry is refused if a dependent that it would reopen cannot have its key.
-    keyed = [task for task in step.before.values() if task.deduplication_key and has_fallen(task)]
-    excused.update(needed_by(step.before, keyed) if act.with_dependents else ())
     completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
     for task in step.before.values():
         is_free = set(task.depends_on) <= completed | (task.behind & task.tolerated)
@@ -209,9 +238,23 @@ def _reopens_what_is_current(step: Step, act: Retried) -> None:
             assert lacks_key or not has_failed(step.after.get(task.id)), f"{task.id} is not reopened"
 
 
-def _outdated_calls(step: Step, act: Retried, counts: Callable[[StoredTask], bool]) -> list[StoredTask]:
+def _takes_the_dependents_along(step: Step, act: Retried) -> None:
+    """S6.8: what fell only with a chosen task comes back with it, unless it is outdated or lacks its key."""
+    chosen = {task.id for task in step.reopened if act.is_chosen(step.before[task.id])}
+    completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
+    # A part of a tree may have to stay ended with the task that has the key.
+    keyed = [task for task in step.before.values() if task.deduplication_key and has_failed(task)]
+    excused = {*below(step.before, keyed), *(call.id for call in _outdated_calls(step, act.is_chosen))}
+    for task in filter(has_fallen, step.before.values()):
+        open_ = set(task.depends_on) - completed
+        if open_ and open_ <= chosen and task.id not in excused:
+            lacks_key = step.holders(task.deduplication_key, step.after)
+            assert lacks_key or not has_failed(step.after.get(task.id)), f"{task.id} is not taken along"
+
+
+def _outdated_calls(step: Step, counts: Callable[[StoredTask], bool]) -> list[StoredTask]:
     """Return the ended replacing calls that have a later one of their key. A cancelled later one has to `count`."""
-    calls = [task for task in step.before.values() if task.is_replacing and act.is_bulk]
+    calls = [task for task in step.before.values() if task.is_replacing]
     return [
         call
         for place, call in enumerate(calls, 1)

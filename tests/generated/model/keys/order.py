@@ -44,6 +44,10 @@ class OrderLaws:
 
     def judge(self, step: Step) -> None:
         """Raise AssertionError if a step breaks a law."""
+        # A key brings the id of a deleted or cancelled task back.
+        self._duties = [duty for duty in self._duties if duty.task_id in step.before]
+        for task_id in self._came_after.keys() - step.before.keys():
+            del self._came_after[task_id]
         if step.is_complete:
             self._note_retried_parents(step)
             self._starts_no_work_beside_a_cancelled_tree(step)
@@ -55,10 +59,6 @@ class OrderLaws:
             if has_fallen(task):
                 self._does_not_fall_with_a_predecessor(step, task)
                 _keeps_its_key_while_its_tree_works(step, task)
-        # A key brings the id of a deleted task back.
-        self._duties = [duty for duty in self._duties if duty.task_id in step.after]
-        for task_id in self._came_after.keys() - step.after.keys():
-            del self._came_after[task_id]
 
     def _starts_only_in_turn(self, step: Step) -> None:
         """Go through the events, since one step may store a task, end its predecessor and start it."""
@@ -80,6 +80,7 @@ class OrderLaws:
     def _note_new_task(self, step: Step, task: StoredTask, active: Mapping[str, StoredTask]) -> None:
         """S2.10, S4.3: it waits until a holder has ended, and until its other dependencies have completed."""
         holders = step.holders(task.deduplication_key, active)
+        holders = [one for one in holders if not step.are_side_by_side(task, one)]
         if any(isinstance(act, Replaced) for act, _ in step.acts):
             self._put_behind(step, [task], [[one.id] for one in holders])
         elif holders:
@@ -133,6 +134,8 @@ class OrderLaws:
             # The call that takes an output may have named the same holder as a real dependency.
             only_after -= {one for one in task.turn if not task.tolerates(one)}
             failed = step.ids_of("TaskFailed", "TaskCancelled")
+            # S6.17.
+            failed |= {one for one in step.ids_of("TaskCompleted") if is_stopping(step.before.get(one))}
             causes = [
                 one
                 for one in set(task.depends_on) - only_after

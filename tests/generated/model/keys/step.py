@@ -29,12 +29,10 @@ class Retried(NamedTuple):
     """A call of `retry`, `retry_group` or `replay`.
 
     Attributes:
-        is_bulk: whether a group or a reason has chosen the tasks.
         is_chosen: whether the call surely asks for a failed or cancelled task.
         with_dependents: whether it also asks for what has ended because of those tasks.
     """
 
-    is_bulk: bool
     is_chosen: Callable[[StoredTask], bool]
     with_dependents: bool = False
 
@@ -80,6 +78,10 @@ class Step:
 
     def is_new(self, task_id: str) -> bool:
         return task_id in self.after and task_id not in self.before
+
+    def are_side_by_side(self, task: StoredTask, other: StoredTask) -> bool:
+        """S2.11: an input is no successor of a task that is stored with it. They only do not run at once."""
+        return self.is_new(task.id) and self.is_new(other.id) and (task.is_input or other.is_input)
 
     @property
     def reopened(self) -> list[StoredTask]:

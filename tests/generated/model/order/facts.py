@@ -25,7 +25,7 @@ class Call:
 
     Attributes:
         order: its group if it has `in_order`.
-        is_strict: whether that is ``in_order="strict"``.
+        is_strict: whether that is not ``in_order="skip_failed"``.
         parent: the call that has returned it.
         owner: that parent, unless this call has a key.
         needs: the names of the calls that it depends on, takes or has returned.

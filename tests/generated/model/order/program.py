@@ -222,7 +222,7 @@ class Program:
                 # It would wait for a function that only a later step ends.
                 return NOT_MADE
             case "retry_group" | "cancel_group":
-                return await getattr(queue, act.verb)(act.target)
+                return await getattr(queue, act.verb)(act.target, **act.options)
         if act.target not in self._id_of:
             return NOT_MADE
         return await getattr(queue, act.verb)(self._id_of[act.target], **act.options)
@@ -241,7 +241,7 @@ class Program:
             needs = tuple(other for other in options.get("depends_on", ()) if other in self._id_of)
             links = ahead[-1:] if act.verb == "enqueue_chain" else ()
             order = options["group"] if options.get("in_order") else None
-            is_strict = options.get("in_order") == "strict"
+            is_strict = options.get("in_order") in (True, "strict")
             self._witness.hear(name, order=order, is_strict=is_strict, needs=needs + links, ahead=ahead)
             ahead += (name,)
             yield (

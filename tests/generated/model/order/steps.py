@@ -86,7 +86,7 @@ class Chooser:
         self._rate = self._one(0.02, 0.08, 0.2)
         self._listed = Listing()
         # Most walks have no strict task, because a stopped group meets fewer of the other cases.
-        self._orders = self._one(["strict"], ["strict", "strict", True]) if seed % 3 == 2 else []
+        self._orders = self._one([True], [True, "strict", "skip_failed"]) if seed % 3 == 2 else []
         if self._orders:
             self._weights["raise"] *= 2
             self._weights["purge dead"] *= 3
@@ -131,12 +131,14 @@ class Chooser:
     def _options(self, verb: str) -> dict[str, Any]:
         match verb:
             case "retry":
-                return self._some(0.25, fresh=True, causes=True, dependents=True)
+                return self._some(0.25, fresh=True, causes=True) | self._some(0.4, dependents=False)
             case "replay all":
                 reason = self._one("attempts", "attempts", "dependency", "expired", "interrupted")
-                return {"reason": reason, **self._some(0.3, dependents=True)}
-            case "cancel" | "hold":
-                return self._some(0.25, **{"force" if verb == "cancel" else "interrupt": True})
+                return {"reason": reason, **self._some(0.4, dependents=False)}
+            case "cancel" | "cancel_group":
+                return self._one({}, {"force": False}, {"force": False}, {"force": True})
+            case "hold":
+                return self._some(0.25, interrupt=True)
             case "reschedule":
                 return self._one({"delay": 0}, {"delay": 5 * MINUTE}, {"priority": 9})
             case "purge dead":

@@ -138,7 +138,8 @@ class Walk:
         asked = [call for call in before.dead if act.target in (call.name, before[call].group)]
         is_of_many = act.verb in ("retry_group", "replay all")
         if isinstance(answer, TaskStateError) and (asked or is_of_many):
-            spreads = is_of_many or "causes" in act.options or "dependents" in act.options
+            # S6.8: a dependent that cannot come back is skipped, so it is no reason.
+            spreads = is_of_many or "causes" in act.options
             retry.judge_refusal(asked, answer, spreads=spreads)
         elif not isinstance(answer, Exception) and answer != NOT_MADE:
             retry.judge_success(asked, may_skip=is_of_many)

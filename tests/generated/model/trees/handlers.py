@@ -125,7 +125,8 @@ class Handlers:
             self._say(run, f"sees the cancellation and {node.when_cancelled}")
             if node.when_cancelled == "raises":
                 context.raise_if_cancelled()
-            return None
+            # S5.10: this must never become its result.
+            return "a part"
         if node.is_broken or self.failures[name] < node.failures:
             self.failures[name] += not node.is_broken
             self._say(run, "fails")

@@ -38,7 +38,7 @@ class Node:
         delay: seconds; given to `enqueue` or `spawn` for a root, and otherwise to `options`.
         failures: how often its handler fails before it works.
         is_broken: whether its handler always fails.
-        when_cancelled: whether its handler "goes on", "raises" or "gives up" by returning None.
+        when_cancelled: whether its handler "goes on", "raises" or "gives up" by returning a part of its result.
         lingers: whether its handler takes one more step to end after its coroutine was cancelled.
         is_cached: whether its function has ``cache=True`` or `cache_by`.
         has_entry: whether such a call was made once before the story, so that it is a hit.

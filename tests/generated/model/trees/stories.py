@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from tests.generated.model.trees.programs import GROUPS, Program, draw_program
 
-ON_ROOTS = ("cancel", "force", "hold", "interrupt", "release", "retry", "retry", "fresh", "enqueue")
-ON_GROUPS = ("cancel group", "hold group", "interrupt group", "release group")
+ON_ROOTS = ("ask", "cancel", "hold", "interrupt", "release", "retry", "retry", "fresh", "enqueue")
+ON_GROUPS = ("ask group", "hold group", "interrupt group", "release group")
 CHANGES = ("start now", "put off", "move up", "move down", "replace")
 ON_QUEUE = ("stop", "kill", "kill while writing", "wait")
 
@@ -56,7 +56,7 @@ def draw_story(
     def remedy() -> list[Event]:
         what, root = dice.choice(kinds), dice.choice(program.roots)
         names = [root] if what in ON_ROOTS else [dice.choice(GROUPS)] if what in ON_GROUPS else []
-        if what in {"cancel", "force", "cancel group"} and dice.random() < 0.5:
+        if what in {"ask", "cancel", "ask group"} and dice.random() < 0.5:
             # Starting over at once meets the handlers that have not stopped yet.
             again = event(dice.choice(("retry", "fresh", "enqueue")), root)
             return [event(what, *names), again, *[NEWEST] * dice.randint(0, 2)]

@@ -256,8 +256,10 @@ class _Telling:
     async def _operate(self, event: Event, roots: set[str], **target: str) -> None:
         """Carry out an operator's event on the `target`, which is a task or a group and has these roots."""
         verb, way = event.what.removesuffix(" group"), {"is_elsewhere": event.is_elsewhere}
-        if verb in {"cancel", "force"}:
-            options = {"force": True} if verb == "force" else {}
+        if verb in {"ask", "cancel"}:
+            # Half of the groups are only asked to stop.
+            only_asks = verb == "ask" and not ("group" in target and event.which % 2)
+            options = {"force": False} if only_asks else {}
             await self._ask("cancel_group" if "group" in target else "cancel", **target, **options, **way)
             self._cancelled |= roots
         elif verb in {"hold", "interrupt"}:
@@ -324,7 +326,7 @@ class _Telling:
         advice = await self._queue.explain(task_id)
         if advice.fresh_retry:
             return await self._retry(advice.fresh_retry, fresh=True, **way)
-        return any([await self._retry(one, dependents=one != task_id, **way) for one in advice.retries])
+        return any([await self._retry(one, **way) for one in advice.retries])
 
     async def _retry(self, task_id: str, **options) -> bool:
         record = await self._queue.get_task(task_id)
