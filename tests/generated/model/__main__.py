@@ -9,12 +9,13 @@ from tests.generated.model.changes import story_of_changes, story_of_one_key, st
 from tests.generated.model.databases import postgres_schema, sqlite_file
 from tests.generated.model.limits import story_of_limits
 from tests.generated.model.pauses import story_of_pauses
+from tests.generated.model.repeats import story_of_repeats
 from tests.generated.model.stories import story
 from tests.generated.model.walk import go, tell_stories
 
 STORIES = {
-    False: (story, story_of_changes, story_of_pauses, story_of_limits),
-    True: (story, story_of_changes, story_of_retries, story_of_one_key, story_of_limits),
+    False: (story, story_of_changes, story_of_pauses, story_of_limits, story_of_repeats),
+    True: (story, story_of_changes, story_of_retries, story_of_one_key, story_of_limits, story_of_repeats),
 }
 """The kinds of stories, by whether their tasks have deduplication keys."""
 

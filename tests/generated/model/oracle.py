@@ -201,7 +201,7 @@ class Item:
 
     @property
     def may_count_as_reopened(self) -> bool:
-        """S6.3: whether it is left open if a retry does nothing or is refused. A record does not tell its whole past."""
+        """S6.3: whether a retry may do nothing or be refused. A record does not tell its whole past."""
         if self.status in (*REOPENABLE, "retryScheduled") or self.asked_to_stop:
             return False
         if self.was_reopened:

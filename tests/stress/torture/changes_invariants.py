@@ -38,10 +38,10 @@ def the_latest_call_wins(history: History, stored: Stored) -> Iterator[str]:
         yield from check_key(edits, cancels, attempts)
 
 
-def a_key_has_one_unstarted_task(_: History, stored: Stored) -> Iterator[str]:
-    """S2.16, S2.17: further calls replace the task that waits."""
-    keys = Counter(task.deduplication_key for task in _active(stored) if task.started_at is None)
-    for key, count in keys.items():
+def a_key_has_one_unstarted_task(history: History, stored: Stored) -> Iterator[str]:
+    """S2.3, S2.16, S2.17: further calls of a function without `depends_on` find or replace the task that waits."""
+    unstarted = [task for task in _active(stored) if task.started_at is None and not history.needs[task.id]]
+    for (key, _), count in Counter((task.deduplication_key, task.type) for task in unstarted).items():
         if key is not None and count > 1:
             yield f"{count} unstarted tasks have the key {key!r}"
 

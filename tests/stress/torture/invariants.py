@@ -18,8 +18,9 @@ def enqueued_tasks_are_there(history: History, stored: Stored) -> Iterator[str]:
     """S2.1, S2.6: what was acknowledged is stored as it was asked for; of what was not, all or nothing is."""
     for task in stored.values():
         # A successor also waits for the holders of its key that could not stand for it (S2.10).
-        if task.depends_on != tuple(dict.fromkeys([*history.needs[task.id], *sorted(task.behind)])):
-            yield f"{told(task)} depends on {task.depends_on} and not on {history.needs[task.id]}"
+        needs = history.needs[task.id]
+        if task.depends_on[: len(needs)] != needs or set(task.depends_on) != task.behind.union(needs):
+            yield f"{told(task)} depends on {task.depends_on} and not on {needs}"
         for holder in (stored[id_] for id_ in task.behind if id_ in stored):
             if task.deduplication_key is None or holder.deduplication_key != task.deduplication_key:
                 yield f"{told(task)} is the successor of {told(holder)}, whose key it does not have"

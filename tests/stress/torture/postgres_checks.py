@@ -27,7 +27,7 @@ def consumers(record, _):
 
 
 def keys(record, lines):
-    """No commit leaves two active tasks with one key, unless one follows another that was asked to stop (S2.10)."""
+    """No commit leaves two active tasks with one key, unless one follows another (S2.10)."""
     asked_to_stop = {line["task"] for line in _of_kind(lines, "steer") if line["verb"] == "cancel"}
     followed = {id_: asked_to_stop & ids for id_, ids in _predecessors(record).items()}
     holders = defaultdict(set)

@@ -106,8 +106,10 @@ def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: 
         working = {one.id for one in holders if _will_do_the_work(step, one, node, act.by)}
         fellows = {one.id for one in filter(is_same_work, new)} - {task_id}
         if is_stored and answers.get(name, task_id) == task_id:
-            # A node that another one names may be taken first.
-            is_named = any(name in one.depends_on for one in plan.nodes.values())
+            # A node that another one needs may be taken first.
+            is_named = any(
+                name in (*one.depends_on, *(use.task for use in one.inputs)) for one in plan.nodes.values()
+            )
             assert is_named or not fellows & stored, (
                 f"{name} is stored, although an earlier task of its call does that"
             )
