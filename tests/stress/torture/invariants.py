@@ -58,6 +58,8 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
         ):
             # Once released it stays so.
             continue
+        if fell and _may_have_been_skipped(history, stored, task):
+            continue
         others = {other.id: other.status.value for other in stored.values() if other is not task}
         # A successor only waits for the last holder of its key to end, however that is (S2.10).
         # A task of its key that had already failed when `depends_on` named it counts like any other dependency.
@@ -70,6 +72,16 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
             expected = expected_status(task.id, edges, policies, others)
         if shown != expected:
             yield f"{told(task)} should be {expected} by its dependencies"
+
+
+def _may_have_been_skipped(history: History, stored: Stored, task: StoredTask) -> bool:
+    """S6.8: a retry leaves a dependent ended if another task holds its key."""
+    has_rival = any(
+        one.deduplication_key == task.deduplication_key for one in stored.values() if one is not task
+    )
+    # The rival may have been deleted since.
+    has_rival |= any(history.about("delete", "purge"))
+    return task.deduplication_key is not None and has_rival and history.last_reopening(task.id) > -1
 
 
 def _has_insisted(task: StoredTask) -> bool:
@@ -150,6 +162,14 @@ def retries_are_kept(history: History, stored: Stored) -> Iterator[str]:
     """S6.3: a task that was reopened by hand has a fresh start; a scheduled retry is due, and keeps its attempts."""
     for ask, task in _answered(history, stored, "retry"):
         begun = any(place > ask.place for place in history.places(task.id, "start"))
+        news = [
+            place
+            for place in history.places(task.id, "start", "TaskRetryScheduled", *ENDS)
+            if place < ask.place
+        ]
+        if task.status.value == "completed" or (news and history.lines[news[-1]]["kind"] == "start"):
+            # The retry of a task that was reopened before does nothing while it is at work, or once it has completed.
+            continue
         # A crash may come between the claim and the start.
         if begun or not task.attempts or _error_of(task) == "TaskInterruptedError":
             continue
