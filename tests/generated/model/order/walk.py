@@ -6,7 +6,14 @@ from contextlib import AsyncExitStack
 from random import Random
 from typing import Any
 
-from durable_queue import QueueInUseError, StorageError, TaskNotFoundError, TaskStateError, TaskStatus
+from durable_queue import (
+    DependencyCycleError,
+    QueueInUseError,
+    StorageError,
+    TaskNotFoundError,
+    TaskStateError,
+    TaskStatus,
+)
 from tests.generated.model.databases import Database
 from tests.generated.model.order.facts import BrokenLawError, Listing, demand
 from tests.generated.model.order.law import Witness
@@ -148,9 +155,10 @@ class Walk:
 def _may_raise(act: Act, error: Exception, *, has_fault: bool) -> bool:
     if isinstance(error, StorageError):
         return has_fault
-    if act.verb in ENQUEUES and isinstance(error, TaskStateError | QueueInUseError):
+    if act.verb in ENQUEUES and isinstance(error, TaskStateError | QueueInUseError | DependencyCycleError):
         # S22.6: the cancelled task with that key still runs, or a second queue has no way to ask the consumer.
-        may_be_refused = isinstance(error, TaskStateError) or act.way == "elsewhere"
+        # A known limit: a cancelled task that stood behind the old holder of the key can also close a cycle.
+        may_be_refused = not isinstance(error, QueueInUseError) or act.way == "elsewhere"
         return may_be_refused and any("key" in new.options for new in act.new)
     if act.verb in ENQUEUES:
         return isinstance(error, TaskNotFoundError) and any("depends_on" in new.options for new in act.new)
