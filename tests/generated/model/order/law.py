@@ -61,9 +61,10 @@ class Witness:
         self._note(self.listed)
         for call in before.active:
             if call not in self.listed:
-                # A purge in the same step has deleted it.
-                demand(call.has_returned, "no call is lost", f"{call} is gone")
-                call.has_completed = True
+                # A purge in the same step has deleted it, or another call has taken over its key after a cancel.
+                is_replaced = any(task.id == before[call].id for task in self.listed.values())
+                demand(call.has_returned or is_replaced, "no call is lost", f"{call} is gone")
+                call.has_completed = call.has_returned
         for call in self.listed.dead:
             failure = self.listed[call].last_failure
             if failure and failure.error_type == "DependencyFailedError":
