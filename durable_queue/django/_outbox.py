@@ -15,7 +15,6 @@ file. Neither file is written while the other is locked.
 
 import logging
 import sqlite3
-import time
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -26,10 +25,9 @@ from uuid import uuid7
 
 from django.db import connections
 
-from durable_queue import BlockingQueue, StorageError
-from durable_queue._core.rules.takeover import CancelledKeysError
+from durable_queue import BlockingQueue, StorageError, SystemQueueClock
 from durable_queue.errors import CorruptRecordError, EncryptionError, QueueInUseError, QueueStateError
-from durable_queue.submission import Submission, Submitter
+from durable_queue.submission import CancelledKeysError, Submission, Submitter
 from durable_queue_sqlite import SqliteEnqueuer
 
 logger = logging.getLogger("durable_queue")
@@ -70,6 +68,7 @@ class Outbox:
         self._submitter = Submitter(queue.asynchronous)
         self._path = path
         self._delivered_up_to = 0
+        self._is_open = False
 
     def make_table(self) -> None:
         """Make the table in Django's database, unless it exists."""
@@ -106,7 +105,7 @@ class Outbox:
 
     def sweep(self) -> None:
         """Store the calls that their own processes have not stored, and empty the table."""
-        began = time.time()
+        began = SystemQueueClock().now().timestamp()
         if not (rows := self._rows()):
             return
         self._store({token: text for _, token, text in rows})
@@ -146,8 +145,8 @@ class Outbox:
         """Store calls, up to one that replaces a cancelled task. Only the queue can store that one, so return it."""
         while left:
             token, call = left.popleft()
-            if not file.execute("SELECT 1 FROM django_receipts WHERE token = ?", [token]).fetchall():
-                submission = self._submitter.from_text(call) if isinstance(call, str) else call
+            is_new = not file.execute("SELECT 1 FROM django_receipts WHERE token = ?", [token]).fetchall()
+            if is_new and (submission := self._read(call) if isinstance(call, str) else call):
                 try:
                     SqliteEnqueuer(file, self._queue).store(submission)
                 except CancelledKeysError:
@@ -156,6 +155,14 @@ class Outbox:
                     _note_refusal(token, submission, error, refused)
             _add_receipt(file, token)
         return None
+
+    def _read(self, text: str) -> Submission[Any] | None:
+        """Return the call of a row. A damaged row gives None, so that it does not hold up the rows behind it."""
+        try:
+            return self._submitter.from_text(text)
+        except ValueError, LookupError, TypeError, CorruptRecordError:
+            logger.exception("a call is lost, because its row in durable_queue_outbox cannot be read")
+            return None
 
     def _take_key_over(self, token: str, submission: Submission[Any], refused: dict[str, Exception]) -> None:
         # After a crash before the receipt, the key keeps the call from being stored twice.
@@ -168,8 +175,10 @@ class Outbox:
 
     @contextmanager
     def _writing(self) -> Iterator[sqlite3.Connection]:
-        # Any read opens the storage, which makes or upgrades its file.
-        self._queue.consumer()
+        if not self._is_open:
+            # Any read opens the storage, which makes or upgrades its file.
+            self._queue.consumer()
+            self._is_open = True
         address = f"{self._path.as_uri()}?mode=rw"
         with closing(sqlite3.connect(address, uri=True, isolation_level=None)) as file:
             file.executescript(_PREPARE_QUEUE_FILE)
@@ -179,7 +188,7 @@ class Outbox:
 
 
 def _add_receipt(file: sqlite3.Connection, token: str) -> None:
-    file.execute("REPLACE INTO django_receipts VALUES (?, ?)", [token, time.time()])
+    file.execute("REPLACE INTO django_receipts VALUES (?, ?)", [token, SystemQueueClock().now().timestamp()])
 
 
 def _note_refusal(

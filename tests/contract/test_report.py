@@ -48,7 +48,7 @@ CHOSEN = "kill or outage or optional_field or step or metadata or releasing or i
 
 REPORT = [
     "test_simple.py::TestSimple",
-    "  Lacks the field is_replacing. A retry of many tasks also runs calls that a newer one has replaced.",
+    "  Lacks the field is_replacing. A retry also runs calls that a newer one has replaced.",
     "  Not checked: that a queue survives a kill. Override the fixture open_in_process.",
     "  Not checked: that an outage gives no wrong answers. Override the fixture outage.",
     "  Not declared, and so not checked: STEPS, METADATA, CACHE.",

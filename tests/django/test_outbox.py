@@ -131,6 +131,25 @@ def test_a_call_takes_over_the_key_of_a_task_that_its_view_has_cancelled(project
     assert (stored, rows(project)) == ([("pending", "at 11"), ("pending", "later")], 0)
 
 
+def test_a_damaged_row_holds_up_no_other(project):
+    """S31.1."""
+    commit_and_die(project, "jobs.echo.enqueue(1); jobs.echo.enqueue(2)")
+    with closing(sqlite3.connect(project.folder / "db.sqlite3")) as db, db:
+        db.execute("UPDATE durable_queue_outbox SET submission = '[{' WHERE number = 1")
+
+    assert "cannot be read" in project.shell(SWEEP).stderr
+    assert [record.payload["args"] for record in project.queue.get_tasks()] == [[2]]
+
+
+def test_a_dependency_that_is_still_in_the_outbox_is_stored_first(project):
+    """S31.1."""
+    first = commit_and_die(project, "print(jobs.echo.enqueue().id)").stdout.strip()
+
+    second = project.value(f"enqueue(tasks.count_users.bind(), depends_on=[{first!r}])")
+
+    assert project.queue.get_task(second).depends_on == (first,)
+
+
 def test_a_slow_process_does_not_repeat_what_a_sweep_has_stored(project):
     """S31.1."""
     project.shell(f"""

@@ -85,6 +85,20 @@ def test_a_missing_dependency_is_refused_before_the_commit(project, database):
     assert "is lost" not in done.stderr
 
 
+def test_outside_a_transaction_a_call_takes_over_a_cancelled_key(project, database):
+    """S22.6."""
+    project.append("shop/tasks.py", "@durable_queue.task\ndef remind(text: str) -> None: ...")
+
+    project.shell("""
+        get_queue().cancel(enqueue(tasks.remind.bind("at 10"), key="meeting"))
+        enqueue(tasks.remind.bind("at 11"), key="meeting")
+    """)
+
+    assert [(one.status, one.payload) for one in project.queue.get_tasks()] == [
+        ("pending", {"text": "at 11"})
+    ]
+
+
 def test_without_autocommit_a_queue_in_the_database_follows_and_another_refuses(project, database):
     done = project.shell(
         """

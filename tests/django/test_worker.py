@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from durable_queue import BlockingQueue, FakeQueueClock, TaskStatus, task
+from durable_queue import BlockingQueue, FakeQueueClock, TaskGraph, TaskStatus, task
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.helpers.waiting import until
 from tests.integrations.web_frameworks.server import edit
@@ -235,13 +235,16 @@ def test_only_a_retention_of_the_user_frees_keys(project, is_default):
     clock = FakeQueueClock(datetime.now(UTC) - timedelta(days=8))
     with BlockingQueue(storage, tasks=[function], clock=clock) as last_week:
         keyed = last_week.enqueue(function.bind(), key="invoice 7")
+        graph = TaskGraph()
+        graph.add(function.bind(), name="only")
+        node = last_week.enqueue_graph(graph, key="edition 7")["only"]
         plain = last_week.enqueue(function.bind())
-        last_week.wait_all([keyed, plain])
+        last_week.wait_all([keyed, node, plain])
 
     with project.serve("run_tasks"):
         until(lambda: project.queue.get_task(plain) is None)
 
-    assert (project.queue.get_task(keyed) is not None) is is_default
+    assert [project.queue.get_task(one) is not None for one in (keyed, node)] == [is_default] * 2
 
 
 def test_in_development_an_enqueue_warns_once_if_no_worker_runs(project):

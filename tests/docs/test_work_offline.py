@@ -221,11 +221,13 @@ def test_reconnecting_does_not_wake_a_postponed_task(example, server, clock):
     assert queue.get_task(reminder).next_attempt_at == due
 
 
-def test_the_changes_of_a_refused_item_fail_and_can_be_retried(example, server):
+def test_a_refused_item_stops_its_changes_until_it_is_retried(example, server):
     server.fate = lambda body: 422
     example.edit(example.db, "milk", "Milk")
     example.edit(example.db, "milk", "Oat milk")
-    assert example.queue.wait_group("milk")["failed"] == 2
+    first, second = example.queue.get_tasks(group="milk")
+    assert example.queue.wait(first.id).status == "failed"
+    assert example.queue.explain(second.id).short == "Stopped: an earlier task failed"
     assert len(server.requests) == 1
 
     server.fate = lambda body: 200

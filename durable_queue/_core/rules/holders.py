@@ -21,7 +21,7 @@ lazy from durable_queue._core.rules.takeover import (
 MOST_PREDECESSORS = 16
 """Behind how many holders of its key a successor is put. The nearest may be cancelled while the others go on."""
 
-_MOST_LINES = 1000
+_MOST_KEYS = 1000
 _NOT_STORED = frozenset({None})
 _MAY_BE_CANCELLED = (TaskStatus.CANCELLED, TaskStatus.RUNNING)
 
@@ -83,7 +83,7 @@ class Holders:
             is_untouched = not (was_claimed(first) or first.takes_outputs or first.attempts_reset)
             return is_untouched and is_same_work(first) and not is_expired(first, self._tx.now)
 
-        stored = await self._end_of_line(key, _dependencies_of(draft, id_of), is_same_work)
+        stored = await self._last_holders(key, _dependencies_of(draft, id_of), is_same_work)
         stored = stored or await find_holders(self._tx, key, self._access, suffices=suffices)
         holder = next(filter(is_same_work, reversed(stored)), None) or await self._twin_among(
             stored, draft, id_of
@@ -99,7 +99,7 @@ class Holders:
         if before:
             record = as_successor(self._tx, record, [one.id for one in before[-MOST_PREDECESSORS:]])
         if len(stored) >= MOST_PREDECESSORS:
-            _note_end(self._tx.storage.line_ends, key, record.id)
+            _note_last(self._tx.storage.last_holders, key, record.id)
         new.append(record)
         return record.id, record
 
@@ -123,15 +123,15 @@ class Holders:
                     return holder
         return None
 
-    async def _end_of_line(
+    async def _last_holders(
         self, key: str, dependencies: set[str], is_same_work: Callable[[StoredTask], bool]
     ) -> list[StoredTask]:
-        """Return the last holders of a long line, if this queue knows them and no other can stand for the call.
+        """Return the last of many holders, if this queue knows them and no other can stand for the call.
 
-        Each call with another dependency joins the line, and a walk from its beginning would make that quadratic.
+        Each call with another dependency adds a holder, and a walk from the first would make that quadratic.
         """
         tx = self._tx
-        if (last_id := tx.storage.line_ends.get(key)) is None:
+        if (last_id := tx.storage.last_holders.get(key)) is None:
             return []
         last = (await tx.get_many([last_id])).get(last_id)
         if last is None or last.status is not TaskStatus.WAITING or is_expired(last, tx.now):
@@ -216,10 +216,10 @@ class Holders:
         return {id_: states[id_] for id_ in ids if id_ in states and states[id_].is_set_aside}
 
 
-def _note_end(line_ends: dict[str, str], key: str, task_id: str) -> None:
-    if len(line_ends) >= _MOST_LINES:
-        line_ends.clear()
-    line_ends[key] = task_id
+def _note_last(last_holders: dict[str, str], key: str, task_id: str) -> None:
+    if len(last_holders) >= _MOST_KEYS:
+        last_holders.clear()
+    last_holders[key] = task_id
 
 
 def _dependencies_of(draft: Draft, id_of: Mapping[str, str]) -> set[str]:

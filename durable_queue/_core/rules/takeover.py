@@ -38,6 +38,9 @@ async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: It
     is_ending = is_stopping(stored) and not stored.cancelled_with_parent
     if stored.is_encrypted or not (is_ending or stored.status is TaskStatus.CANCELLED):
         return False
+    # The arguments of another version cannot be compared, and an upgrade must not undo a cancel.
+    if stored.payload_version != call.record.payload_version:
+        return False
     if is_equal_call(call, stored) and not (call.outputs and await _has_other_input(tx, stored, drafts)):
         return False
     if is_ending:

@@ -259,7 +259,6 @@ class Oracle:
         self._captured = captured
         self._newest: dict[bool, datetime] = {}
         self._sequences: Mapping[str, int] = {}
-        self._causes: Mapping[str, str | None] = {}
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
         self._after_expired: dict[str, tuple[datetime, timedelta]] = {}
@@ -586,13 +585,7 @@ class Oracle:
         """S6.1, S6.9, S6.11, S23.7."""
         item = self._known(task_id)
         if (item.status, item.error_type) == ("cancelled", "DependencyFailedError"):
-            cause, on_purpose = (
-                self.items.get(self._causes[task_id]),
-                ("TaskCancelledError", "TaskExpiredError"),
-            )
-            was_cancelled = cause and (cause.status == "cancelled" or cause.asked_to_stop)
-            if cause and not was_cancelled and cause.error_type not in on_purpose:
-                item.is_confirmed, item.with_parent = True, False
+            item.is_confirmed, item.with_parent = True, False
         is_in_time = item.status not in ("completed", "failed")
         self._cancel_trees([item], force=force)
         return is_in_time
@@ -600,10 +593,6 @@ class Oracle:
     def learn_starts(self, ids: Sequence[str]) -> None:
         """Take the order of the latest starts. It decides only what the clauses leave open."""
         self._starts = ids
-
-    def learn_causes(self, causes: Mapping[str, str | None]) -> None:
-        """S4.5: of several tasks that have ended together, any may be named as the cause."""
-        self._causes = causes
 
     def cancel_group(self, group: str, *, force: bool | None = None) -> int:
         """S6.2, S6.9, S23.7."""

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from durable_queue import ReasonKind, RunState
-from tests.core.engine.common import assert_task
+from tests.core.engine.common import assert_task, tries
 from tests.helpers.waiting import DEADLINE, eventually, until
 from tests.processes.every_place import cases, functions, stopping
 from tests.processes.every_place.conftest import only_in
@@ -16,25 +16,38 @@ QUEUE_OPTIONS = {"max_interruptions": 2}
 
 
 @pytest.mark.parametrize(
-    ("status", "form", "reruns", "interruptions"),
+    ("status", "form", "interruptions"),
     [
-        *((status, "alone", True, 2) for status in (-2, -15, 130, 143, 0xC000013A)),
-        (-2, "cause", True, 2),
-        (-15, "group", True, 2),
-        (1, "alone", True, 0),
-        (-9, "alone", True, 0),
-        (-2, "alone", False, 0),
+        *((status, "alone", 2) for status in (-2, -15, 130, 143, 0xC000013A)),
+        (-2, "cause", 2),
+        (-15, "group", 2),
+        (1, "alone", 0),
+        (-9, "alone", 0),
     ],
 )
-def test_a_subprocess_that_a_signal_has_ended_is_an_interruption(place, status, form, reruns, interruptions):
+def test_a_subprocess_that_a_signal_has_ended_is_an_interruption(place, status, form, interruptions):
     """S7.10: beyond `max_interruptions` the handler's own error counts."""
     handler = functions.as_coroutine(stopping.run_tool) if place.name == "coroutine" else stopping.run_tool
-    place.queue.register(handler, run_in=place.run_in, replace=True, rerun_interrupted=reruns)
+    place.queue.register(handler, run_in=place.run_in, replace=True)
 
     task = place.wait(place.queue.enqueue(stopping.run_tool.bind(status, form), group="test"))
 
     name = {"alone": "CalledProcessError", "cause": "RuntimeError", "group": "ExceptionGroup"}[form]
     assert_task(task, "failed", attempts=1, interruptions=interruptions, error_type=name)
+
+
+@only_in("coroutine", "thread", "process")
+@pytest.mark.parametrize(("status", "attempts"), [(-15, 1), (1, 3)])
+def test_a_task_that_must_not_run_twice_gets_no_retry_after_such_a_signal(place, status, attempts):
+    """S7.2."""
+    handler = functions.as_coroutine(stopping.run_tool) if place.name == "coroutine" else stopping.run_tool
+    place.queue.register(handler, run_in=place.run_in, replace=True, rerun_interrupted=False)
+
+    task_id = place.queue.enqueue(
+        stopping.run_tool.bind(status, "alone"), group="test", retry_policy=tries(3)
+    )
+
+    assert_task(place.wait(task_id), "failed", attempts=attempts, interruptions=0)
 
 
 @only_in("thread", "process")
@@ -144,7 +157,7 @@ def test_a_restart_interrupts_no_task_and_begins_none(place, tmp_path, monkeypat
     queue, duty, flag = place.queue, OutdatedOnRequest(monkeypatch), tmp_path / "flag"
     queue.stop()
     handler = stopping.finish_when_async if place.name == "coroutine" else stopping.finish_when
-    queue.register(handler, run_in=place.run_in, replace=True)
+    queue.register(handler, run_in=place.run_in, replace=True, rerun_interrupted=True)
     running = queue.enqueue(handler.bind(str(flag)), group="test")
     with ThreadPoolExecutor() as pool:
         working = pool.submit(queue.work_until_done)

@@ -117,5 +117,5 @@ class HandlerCall(Stoppable):
         if self._backend.programs:
             self._backend.check_programs()
         # After a hand-off or a postponement, the return does not say that the work is done.
-        if self._backend.has_seen_request and self._backend.requested is None:
+        if self._backend.requested is None:
             self._backend.check_finished()

@@ -82,6 +82,16 @@ async def test_each_takeover_has_another_idempotency_key_unless_the_call_names_o
     assert (await queue.get_task(task_id)).idempotency_key == "mine"
 
 
+async def test_another_version_does_not_undo_the_cancel(make_queue):
+    queue = make_queue(work=succeed)
+    await queue.cancel(first := await queue.enqueue(Work(1), key="k"))
+    queue.register(Work, succeed, version=2, replace=True)
+
+    await queue.enqueue(Work(1000), key="k")
+
+    assert (await queue.get_task(first)).status == "cancelled"
+
+
 async def test_a_refused_call_leaves_the_cancelled_task(make_queue):
     queue = make_queue(work=succeed)
     first = await queue.enqueue(Work(1), key="k")

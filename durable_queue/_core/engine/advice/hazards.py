@@ -5,7 +5,7 @@ from durable_queue._core.engine.notices import Notices
 lazy from durable_queue._core.rules.retrying_many import Hazard
 
 
-class OutdatedCalls:
+class HazardWarnings:
     """The warnings of one queue object."""
 
     def __init__(self) -> None:
