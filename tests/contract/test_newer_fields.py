@@ -111,7 +111,15 @@ TEST_OF = {
     **dict.fromkeys(["key", "parent_id"], "test_relations_come_back"),
     "reached_front": "test_the_fields_of_the_order_come_back",
 }
-ONLY_SET_AND_CLEARED = {"attempts_reset", "is_replacing", "is_input", "reached_front", "key", "parent_id"}
+ONLY_SET_AND_CLEARED = {
+    "attempts_reset",
+    "is_replacing",
+    "is_reserve",
+    "is_input",
+    "reached_front",
+    "key",
+    "parent_id",
+}
 MISTAKES = {
     "never sets": lambda old, new: not old,
     "never changes": lambda old, new: old and new,

@@ -52,10 +52,17 @@ async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: It
 
 
 async def _has_other_input(tx: Transaction, stored: StoredTask, drafts: Iterable[Draft]) -> bool:
-    """Whether a task has an input, at any depth, that none of some drafts is equal to."""
+    """Whether a task has an input of its own, at any depth, that none of some drafts is equal to.
+
+    An input with a key does not count: another call may have stored it, with other arguments.
+    """
     calls = {call_of(draft.record, takes_outputs=bool(draft.outputs)) for draft in drafts}
-    inputs = [one async for one in walk(tx, [stored], lambda one: one.is_input and not one.is_encrypted)]
+    inputs = [one async for one in walk(tx, [stored], _is_own_input)]
     return any(call_of(one, takes_outputs=one.takes_outputs) not in calls for one in inputs)
+
+
+def _is_own_input(task: StoredTask) -> bool:
+    return task.is_input and task.is_owned and not task.is_encrypted
 
 
 async def cut_off_dependents(tx: Transaction, ids: Collection[str]) -> None:

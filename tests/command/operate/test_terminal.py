@@ -173,7 +173,8 @@ def test_the_reference_names_only_options_that_exist(cli):
     assert rows
     assert [command for command, rule in rows if options_in(rule) - options[command]] == []
     assert options_in(page) <= set().union(*options.values())
-    assert options_in((ROOT / "docs/reference/jobs-file.md").read_text("utf-8")) <= options["run"]
+    of_bash = {"--posix"}
+    assert options_in((ROOT / "docs/reference/jobs-file.md").read_text("utf-8")) <= options["run"] | of_bash
 
 
 @needs_sh

@@ -144,8 +144,8 @@ def test_the_advice_in_a_deep_recursion_is_bounded(monkeypatch):
     ]
     world = World(*chain, record("leaf", status=FAILED, last_failure=failure(), parent_id=ids[-1]))
     assert world.decide(explain, "n0", CLEAR).retries == ("n0",)
-    # A thousand for the trial of the retry, and a hundred to look for a replacing call above the cause.
-    assert len(reads) < 1200
+    # A thousand each for the search of its causes and the trial of the retry, and a hundred above the cause.
+    assert len(reads) < 2200
     assert world.decide(explain, "leaf", CLEAR).retries == ("n1900",)
 
 

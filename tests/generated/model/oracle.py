@@ -947,10 +947,12 @@ class Oracle:
 
     def _end_dependents(self, item: Item) -> None:
         """S6.17: the tasks that wait for it and need it end as after its cancel."""
+        roots_of_last_failure = item.roots
         item.status, item.roots = "cancelled", frozenset([item.id])
         for other in self._dependents(item.id):
             if other.status == "waiting" and item.id in self._blockers(other):
                 self._judge([other.id])
+        item.roots = roots_of_last_failure
 
     def _begin_pause(self, item: Item, how: str) -> timedelta:
         """S14.16, S14.17: return the length of this pause, which does not end a longer one."""

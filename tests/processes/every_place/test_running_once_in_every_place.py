@@ -80,14 +80,6 @@ def test_the_death_of_its_process_is_final(place, form, ledger, reruns, status, 
     assert ledger.read_text() == "paid\n" * payments
 
 
-@only_in("dask")
-@both_forms
-def test_a_cluster_is_refused_because_it_repeats_calls(place, form, ledger):
-    """S21.6."""
-    with pytest.raises(ValueError, match="Dask repeats the calls"):
-        pay(place, form, ledger, "wait")
-
-
 @only_in("coroutine", "thread", "process")
 @both_forms
 def test_an_error_of_the_handler_is_still_retried(place, form, ledger):

@@ -185,3 +185,11 @@ def test_after_a_failed_restart_only_older_tasks_run_and_none_in_a_process(place
         working.result(DEADLINE)
     assert_task(place.queue.get_task(newer), "pending", attempts=0)
     assert_task(place.queue.get_task(older), "pending" if place.name == "process" else "completed")
+
+
+@only_in("dask")
+@pytest.mark.parametrize("form", ["function", "class"])
+def test_a_cluster_refuses_a_task_that_must_not_run_again(place, form):
+    """S21.6."""
+    with pytest.raises(ValueError, match="Dask repeats the calls"):
+        place.submit(form, cases.give, "paid", rerun_interrupted=False)

@@ -97,7 +97,7 @@ async def test_retry_reopens_a_failed_input_and_leaves_the_dependents(queue):
     broken.clear()
 
     assert (await queue.explain(root)).retries == (root,)
-    await queue.retry(root)
+    await queue.retry(root, dependents=False)
 
     assert (await queue.result(root), calls) == (3, ["a", "bb", "bb", "total"])
     assert await statuses(queue, [after]) == ["cancelled"]
@@ -164,7 +164,7 @@ async def test_a_new_task_withdraws_the_request_to_stop(wide_queue):
     shared = gated.bind("a").options(key="a")
     await wide_queue.enqueue(echo.bind(shared.output), group="g")
     await settle()
-    await wide_queue.cancel_group("g")
+    await wide_queue.cancel_group("g", force=False)
 
     root = await wide_queue.enqueue(echo.bind(shared.output_or("default")))
 

@@ -66,7 +66,7 @@ async def test_a_task_that_is_being_cancelled_deduplicates_nothing(wide_queue):
     """S2.10: its successor does."""
     old = await wide_queue.enqueue(gated.bind("old"), deduplication_key="export")
     await settle()
-    await wide_queue.cancel(old)
+    await wide_queue.cancel(old, force=False)
 
     new = await wide_queue.enqueue(gated.bind("new"), deduplication_key="export")
 
@@ -167,7 +167,7 @@ async def test_a_successor_waits_for_the_handlers_of_a_cancelled_tree(wide_queue
     """S2.15: other tasks do not."""
     old = await wide_queue.enqueue(tree("old", is_parent=is_parent), deduplication_key="k", group="g")
     await settle()
-    await (wide_queue.cancel_group("g") if by_group else wide_queue.cancel(old))
+    await (wide_queue.cancel_group("g", force=False) if by_group else wide_queue.cancel(old, force=False))
     assert await statuses(wide_queue, [old]) == ["cancelled"]
 
     new = await wide_queue.enqueue(tree("new", is_parent=is_parent), deduplication_key="k")
@@ -182,7 +182,7 @@ async def test_a_successor_from_another_queue_waits_too(wide_queue, make_queue):
     """S2.15."""
     old = await wide_queue.enqueue(tree("old", is_parent=False), deduplication_key="k")
     await settle()
-    await wide_queue.cancel(old)
+    await wide_queue.cancel(old, force=False)
 
     other = make_queue(tasks=ALL)
     new = await other.enqueue(tree("new", is_parent=False), deduplication_key="k")
@@ -208,12 +208,13 @@ async def test_a_holder_that_needs_a_stopping_task_deduplicates_nothing(wide_que
         return [echo.bind(leaf.output_or(None) if has_default else leaf.output).output]
 
     call = returning(outputs) if is_parent else echo.bind(outputs())
+    again = returning(lambda: [None], "again") if is_parent else echo.bind([None])
     old = await wide_queue.enqueue(call, deduplication_key="export")
     await settle()
     [leaf] = await wide_queue.get_tasks(group="leaf")
-    await wide_queue.cancel(leaf.id)
+    await wide_queue.cancel(leaf.id, force=False)
 
-    new = await wide_queue.enqueue(echo.bind([None]), deduplication_key="export")
+    new = await wide_queue.enqueue(again, deduplication_key="export")
     gates["old"].set()
 
     assert (new == old, await wide_queue.result(new)) == (has_default, [None])

@@ -212,7 +212,7 @@ async def test_a_successor_that_arrives_during_a_claim_is_no_storage_failure(con
     await consumer.resume()
     await began.wait()
     await consumer.pause()
-    await consumer.cancel(first)
+    await consumer.cancel(first, force=False)
     other = await consumer.get_task(await consumer.enqueue(Work()))
     await client.flaky.save(attrs.evolve(other, id="to park", type="unknown", priority=1, sequence=9))
     with consumer.subscribe(TaskCompleted, QueueStorageFailure) as events:
@@ -306,7 +306,10 @@ async def test_a_keyed_graph_is_stored_once(consumer, client):
     larger = TaskGraph()
     larger.add(Work(), name="a")
     larger.add(Work(), name="b")
-    await overtaken(consumer, consumer.enqueue_graph(larger, key="k"), client.enqueue_graph(graph, key="k"))
+    with pytest.raises(TaskStateError, match="has no task for the node 'b'"):
+        await overtaken(
+            consumer, consumer.enqueue_graph(larger, key="k"), client.enqueue_graph(graph, key="k")
+        )
     assert [task.name for task in await client.get_tasks()] == ["a"]
 
 

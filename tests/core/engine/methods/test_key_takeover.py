@@ -181,6 +181,24 @@ async def test_the_arguments_of_the_inputs_count_too(make_queue, text, status):
     assert (await queue.get_task(first)).status == status
 
 
+@atomic_only
+async def test_an_input_that_another_call_has_stored_does_not_undo_a_cancel(make_queue):
+    @task
+    async def echo(text: str) -> str:
+        return text
+
+    def call(text):
+        return echo.bind(echo.bind(text).options(key="shared").output)
+
+    queue = make_queue(tasks=[echo])
+    await queue.enqueue(call("of another call"))
+    await queue.cancel(first := await queue.enqueue(call("mine"), key="k"))
+
+    await queue.enqueue(call("mine"), key="k")
+
+    assert (await queue.get_task(first)).status == "cancelled"
+
+
 async def test_a_retry_of_the_new_call_leaves_the_dependents_of_the_old_one(make_queue):
     queue = make_queue(work=fail, other=succeed)
     first = await queue.enqueue(Work(1), key="k")

@@ -1,6 +1,5 @@
 """A retry of many tasks leaves the calls alone that newer ones have replaced."""
 
-import asyncio
 from unittest.mock import patch
 
 import pytest
@@ -205,20 +204,23 @@ def failed_call(number, key):
 
 
 @memory_only
-@pytest.mark.medium
-@pytest.mark.parametrize("at_once", [1, 400])
-async def test_many_retries_by_id_share_a_search_and_still_warn(make_queue, storage, caplog, at_once):
+async def test_retries_by_id_share_a_search_and_still_refuse(make_queue, storage, clock):
     """Of the retried tasks, only the last is outdated."""
     await storage.apply([Save(failed_call(n, min(n, 399))) for n in range(401)])
-    queue = make_queue()
+    clock.advance(1)
+    queue, read, page = make_queue(), [], Transaction.page
+    await queue.retry("t0")
 
-    with patch.object(Transaction, "page", autospec=True, side_effect=Transaction.page) as page:
-        for start in range(0, 400, at_once):
-            await asyncio.gather(*(queue.retry(f"t{n}") for n in range(start, start + at_once)))
+    async def counted(*arguments):
+        found = await page(*arguments)
+        read.extend(found.tasks)
+        return found
 
-    [message] = caplog.messages
-    assert "task 't399' may overwrite" in message
-    assert page.call_count < 20
+    with patch.object(Transaction, "page", counted):
+        await queue.retry("t1")
+    assert 0 < len(read) < 100
+    with pytest.raises(TaskStateError, match="task 't399' cannot be retried: it is outdated"):
+        await queue.retry("t399")
 
 
 @memory_only

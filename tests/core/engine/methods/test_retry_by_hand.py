@@ -363,7 +363,7 @@ async def test_a_cancelled_group_comes_back(queue):
     pack, send = await queue.enqueue_chain([Work(1), Work(2)], group="photo")
     outside = await queue.enqueue(Work(3), depends_on=[send])
     await began.wait()
-    assert await queue.cancel_group("photo") == 2
+    assert await queue.cancel_group("photo", force=False) == 2
     assert await statuses(queue, [send, outside]) == ["cancelled", "cancelled"]
     retrying = asyncio.create_task(queue.retry_group("photo", retry_policy=tries(2)))
     await asyncio.sleep(0)

@@ -394,7 +394,7 @@ async def test_the_explanations_name_the_failed_task_and_the_ways_out(outbox):
         await queue.explain_group("item"),
     ):
         assert str(explanation).endswith(f"The group is stopped until task {failed!r} is {ways}")
-    assert str(await queue.explain(failed)).endswith(f"of its group wait until it is {ways}")
+    assert str(await queue.explain(failed)).endswith(f"with in_order=True wait until it is {ways}")
 
 
 @memory_only

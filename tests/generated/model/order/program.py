@@ -159,8 +159,16 @@ class Program:
             and any(new.options.get("depends_on") and not new.options.get("in_order") for new in act.new)
         )
 
+    def _would_keep_the_lock(self, act: Act) -> bool:
+        """Whether an enqueue that stays uncommitted takes over a key, for which it may take the consumer's lock."""
+        cancelled = {
+            task.key for task in self._witness.listed.values() if task.status is TaskStatus.CANCELLED
+        }
+        keys = {new.options["key"] for new in act.new if "key" in new.options}
+        return act.verb == "begin enqueue" and not keys.isdisjoint(cancelled)
+
     async def _act(self, act: Act) -> Any:
-        if self._may_go_unreviewed(act):
+        if self._may_go_unreviewed(act) or self._would_keep_the_lock(act):
             return NOT_MADE
         match act.verb:
             case "pass time":

@@ -40,6 +40,7 @@ class Handlers:
         self.is_ending = self.is_filling_cache = False
         self.failures = Counter()
         self._makings = itertools.count(1)
+        self._inputs_by_key: dict[str, list] = {}
         nodes = program.nodes
         # A deduplication key is free after its task has ended, so the next use is a new enqueue.
         self._repeatable = program.below(name for name, node in nodes.items() if node.deduplication_key)
@@ -82,6 +83,9 @@ class Handlers:
             if node.follows_changes and node.deduplication_key:
                 options["deduplicate_running"] = False
             inputs = self._outputs(node.inputs, making, made)
+            if node.key:
+                # With other inputs it would be new work, which takes over the key of a cancelled task (S22.6).
+                inputs = self._inputs_by_key.setdefault(options["key"], inputs)
             made[name] = self.functions[node.is_cached].bind(name, making, inputs).options(**options)
         return made[name]
 
