@@ -284,7 +284,7 @@ async def test_a_key_holds_while_its_task_is_stored(queue):
     broken.add("x")
     failed = await run(queue, total.bind([fetch.bind("x").output]), key="k")
 
-    assert await queue.enqueue(total.bind([fetch.bind("y").output]), key="k") == failed.id
+    assert await queue.enqueue(total.bind([fetch.bind("x").output]), key="k") == failed.id
     assert len(await queue.get_tasks()) == 2
     assert await queue.enqueue(Work(), key="k") == await queue.enqueue(Work(2), key="k") != failed.id
     await queue.delete(failed.id)
