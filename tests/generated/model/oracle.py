@@ -384,6 +384,12 @@ class Oracle:
         added = {item.id: item.depends_on for item in new.values()} | ({by.id: returned} if by else {})
         if _closes_ring(everything, added):
             raise RefusedError("DependencyCycleError")
+        for item in self.items.values():
+            # S22.6: what was cancelled with a replaced task does not come back with the new one.
+            is_cascaded = (item.status, item.reason) == ("cancelled", "DependencyFailedError")
+            item.is_confirmed |= is_cascaded and any(
+                one in self.items and one in new for one in item.depends_on
+            )
         self.items = {one: item for one, item in self.items.items() if one in kept} | new
         self.events += [("TaskEnqueued", task_id) for task_id in new]
         if held:
@@ -516,18 +522,22 @@ class Oracle:
             inputs = plan.nodes[name].inputs
             is_first = plan.ids[name] not in decided
             decided.add(plan.ids[name])
-            if is_first and self._is_free_for(plan.nodes[name], plan.ids[name]):
+            if is_first and self._is_free_for(plan, name):
                 new[plan.ids[name]] = name
                 names += dict.fromkeys(use.task for use in inputs if use.task not in names)
                 if not self._keeps_children and {use.task for use in inputs} - _without_default(inputs):
                     raise RefusedError("NotImplementedError")
         return {name: plan.ids[name] for name in names}, list(new.values())
 
-    def _is_free_for(self, node: Node, task_id: str) -> bool:
-        """S22.6: whether no task has an id, or a cancelled one with other arguments."""
-        item = self.items.get(task_id)
-        if item is None or item.node.arguments == node.arguments:
-            return item is None
+    def _is_free_for(self, plan: Plan, name: str) -> bool:
+        """S22.6: whether no task has the id of a node, or a cancelled one with other arguments or inputs."""
+        if (item := self.items.get(plan.ids[name])) is None:
+            return True
+        calls = [(node.type, node.arguments) for node in plan.nodes.values()]
+        inputs = self._below([item], lambda one: one.is_input_of_root and one.is_owned)
+        has_same_inputs = all((one.node.type, one.node.arguments) in calls for one in inputs)
+        if item.node.arguments == plan.nodes[name].arguments and has_same_inputs:
+            return False
         if item.holds_slot and item.asked_to_stop and not item.with_parent:
             raise RefusedError("TaskStateError")
         return item.status == "cancelled"

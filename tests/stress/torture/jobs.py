@@ -7,7 +7,7 @@ from functools import partial
 
 import attrs
 
-from durable_queue import DurableQueue, TaskContext, task
+from durable_queue import DurableQueue, TaskContext, TaskNotFoundError, task
 from tests.stress.torture.journal import Journal
 
 ALWAYS = 1000
@@ -125,6 +125,10 @@ class Handlers:
                 # S5.10: this is not noted as a return, because it must never become a result.
                 return "a part"
             return self._end(job, context)
+        except TaskNotFoundError:
+            # A dependency was deleted. That is an error of the attempt, and no interruption.
+            self._journal.note("raise", task_id=context.task_id, attempt=context.attempt)
+            raise
         finally:
             self._journal.note("left", task_id=context.task_id)
 
