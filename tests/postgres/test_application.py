@@ -377,11 +377,9 @@ async def test_the_holder_of_a_key_gets_the_later_limit_of_a_call(program, conne
     await eventually(is_extended)
 
 
-@pytest.mark.parametrize(("seconds", "statuses"), [(30, ["completed"]), (90, ["cancelled", "completed"])])
-async def test_a_reserve_from_before_the_start_runs_only_if_its_holder_expires(
-    program, connect, seconds, statuses
-):
-    """S2.23."""
+@pytest.mark.parametrize("seconds", [30, 90])
+async def test_a_reserve_from_before_the_start_extends_its_holder(program, connect, seconds):
+    """S2.23: also one that is past its limit."""
     queue, db = await program(succeed, clock=(clock := FakeQueueClock())), await connect()
     await queue.enqueue(Work(), deduplication_key="k", expires_in=60)
     await PostgresEnqueuer(db, queue).enqueue(Work(), deduplication_key="k")
@@ -391,7 +389,7 @@ async def test_a_reserve_from_before_the_start_runs_only_if_its_holder_expires(
     await queue.start()
     await queue.drain()
 
-    assert [one.status.value for one in await queue.get_tasks()] == statuses
+    assert [one.status.value for one in await queue.get_tasks()] == ["completed"]
 
 
 async def test_a_call_with_other_arguments_is_refused_if_a_cancelled_task_has_its_key(program, connect):

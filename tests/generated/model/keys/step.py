@@ -81,7 +81,15 @@ class Step:
 
     def are_side_by_side(self, task: StoredTask, other: StoredTask) -> bool:
         """S2.11: an input is no successor of a task that is stored with it. They only do not run at once."""
-        return self.is_new(task.id) and self.is_new(other.id) and (task.is_input or other.is_input)
+        # The input of a child is stored as a child itself.
+        of_children = {
+            id_
+            for one in self.after.values()
+            if one.parent_id and one.children is None
+            for id_ in one.output_ids
+        }
+        has_input = any(one.is_input or one.id in of_children for one in (task, other))
+        return self.is_new(task.id) and self.is_new(other.id) and has_input
 
     @property
     def reopened(self) -> list[StoredTask]:
