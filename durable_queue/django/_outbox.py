@@ -87,6 +87,11 @@ class Outbox:
             )
         return token
 
+    def task_ids(self) -> set[str]:
+        """Return the ids that the calls in the table have asked for."""
+        calls = filter(None, (self._read(text) for _, _, text in self._rows()))
+        return {draft.id for call in calls for draft in call.drafts}
+
     def deliver(self, calls: Mapping[str, Submission[str]], *, in_order: bool) -> dict[str, Exception]:
         """Store the calls of a committed transaction.
 

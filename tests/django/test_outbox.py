@@ -141,13 +141,14 @@ def test_a_damaged_row_holds_up_no_other(project):
     assert [record.payload["args"] for record in project.queue.get_tasks()] == [[2]]
 
 
-def test_a_dependency_that_is_still_in_the_outbox_is_stored_first(project):
+@pytest.mark.parametrize("block", ["with transaction.atomic(): ", ""])
+def test_a_dependency_that_is_still_in_the_outbox_is_stored_first(project, block):
     """S31.1."""
     first = commit_and_die(project, "print(jobs.echo.enqueue().id)").stdout.strip()
 
-    second = project.value(f"enqueue(tasks.count_users.bind(), depends_on=[{first!r}])")
+    project.shell(f"{block}enqueue(tasks.count_users.bind(), depends_on=[{first!r}])")
 
-    assert project.queue.get_task(second).depends_on == (first,)
+    assert [record.depends_on for record in project.queue.get_tasks()] == [(), (first,)]
 
 
 def test_a_slow_process_does_not_repeat_what_a_sweep_has_stored(project):

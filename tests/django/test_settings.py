@@ -213,6 +213,13 @@ def test_a_batched_function_below_the_task_of_django_is_refused(project):
     assert refusal in project.shell("tasks.index.enqueue(1)", status=1).stderr
 
 
+def test_a_retry_if_that_the_queue_refuses_is_refused_for_a_task_of_django(project):
+    """S5.2."""
+    project.append("shop/tasks.py", "@task\n@options(retries=2, retry_if=[OSError])\ndef fetch(): ...")
+
+    assert "retry_if" in project.shell("tasks.fetch.enqueue()", status=1).stderr
+
+
 def test_a_default_retry_if_serves_the_tasks_with_retries_and_refuses_no_other(project):
     """S5.2."""
     project.append("mysite/settings.py", 'TASKS["default"]["OPTIONS"] = {"defaults": {"retry_if": OSError}}')

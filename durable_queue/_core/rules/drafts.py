@@ -1,13 +1,10 @@
 """What an enqueue hands to the rule `admission`."""
 
-from collections import defaultdict
-from collections.abc import Hashable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from durable_queue._core.model.tasks import StoredTask
-from durable_queue._core.model.templates import renamed
 from durable_queue._core.rules.turns import NO_TURN, Turn
-from durable_queue._core.util.json_text import Unordered
 
 
 class Draft(NamedTuple):
@@ -34,15 +31,3 @@ class Draft(NamedTuple):
     def __repr__(self) -> str:
         # The name may be confidential (S1.8).
         return f"<Draft of {self.record!r}>"
-
-
-def call_of(record: StoredTask, *, takes_outputs: bool) -> Hashable:
-    """Return the function and the arguments of a record, to compare them. The ids of outputs do not count."""
-    text = renamed(record.payload_text, defaultdict(str)) if takes_outputs else record.payload_text
-    return record.type, Unordered(text).sorted()
-
-
-def is_equal_call(draft: Draft, task: StoredTask) -> bool:
-    """Whether a draft has the function and the arguments of a stored task."""
-    wanted = call_of(draft.record, takes_outputs=bool(draft.outputs))
-    return wanted == call_of(task, takes_outputs=task.takes_outputs)

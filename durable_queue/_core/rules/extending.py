@@ -4,7 +4,7 @@ Otherwise the holder could expire while the dropped call was still in time.
 
 Only the consumer may change the holder. Any other queue stores a *reserve*: the call as a successor, with a mark. The
 consumer extends the holder and deletes the reserve when it evaluates the reserve, and before it lets either of the two
-expire. Only if the expiry has crossed the insert does the reserve run in the holder's place.
+expire. The reserve runs only if its holder has expired all the same, or if another task waits for it.
 """
 
 from collections.abc import Collection

@@ -4,13 +4,14 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
-from durable_queue._core.rules.dependencies import DependencyState, state_of
-from durable_queue._core.rules.drafts import Draft, call_of
-from durable_queue._core.rules.extending import extend, has_later_limit
+from durable_queue._core.rules.dependencies import DependencyState, read_states, settle, state_of
+from durable_queue._core.rules.drafts import Draft
+from durable_queue._core.rules.extending import end_overdue, extend, has_later_limit
 from durable_queue._core.rules.keys import Access, as_successor, find_holders, will_do_the_work
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed, was_claimed
 from durable_queue._core.storage.ordering import is_expired
+lazy from durable_queue._core.rules.comparing import repeats_dependencies
 lazy from durable_queue._core.rules.takeover import (
     CancelledKeysError,
     cut_off_dependents,
@@ -24,6 +25,7 @@ MOST_PREDECESSORS = 16
 _MOST_KEYS = 1000
 _NOT_STORED = frozenset({None})
 _MAY_BE_CANCELLED = (TaskStatus.CANCELLED, TaskStatus.RUNNING)
+_MAY_BE_OVERDUE = (TaskStatus.PENDING, TaskStatus.WAITING, TaskStatus.RETRY_SCHEDULED)
 
 
 class Holders:
@@ -34,7 +36,6 @@ class Holders:
         drafts: all of the call.
         access: what to do about a stored task that has to change.
         spawner: the task whose handler has made the drafts.
-        keyed: the states of the ids that the drafts have from their `key`.
 
     Attributes:
         states: those of the tasks that hold deduplication keys, or that a new task with `in_order` is put behind.
@@ -47,17 +48,38 @@ class Holders:
         drafts: Sequence[Draft],
         access: Access,
         spawner: StoredTask | None,
-        keyed: Mapping[str, DependencyState],
     ) -> None:
         self.states: dict[str, DependencyState] = {}
         self.cancelled: dict[str, StoredTask] = {}
-        self._tx, self._access, self._spawner, self._keyed = tx, access, spawner, dict(keyed)
+        self._tx, self._access, self._spawner = tx, access, spawner
+        self._keyed: dict[str, DependencyState] = {}
+        self._overdue: set[str] = set()
         self._drafts = {draft.name: draft for draft in drafts}
         self._taken_ids: set[str] = set()
         self._new_by_key: dict[str, list[StoredTask]] = {}
         self._stand_ins: dict[str, StoredTask] = {}
         self._extensions: list[tuple[str, StoredTask]] = []
         self._extensions_of_new: list[tuple[str, StoredTask]] = []
+
+    async def read_keys(self, keyed: Mapping[str, Draft]) -> None:
+        """Read the tasks that have the ids of the drafts with a `key`, which are given by those ids. It comes first.
+
+        An overdue task that is to give way is ended now, because its end may change the others.
+        """
+        tx = self._tx
+        self._keyed = await read_states(tx, keyed)
+        waiting = await tx.get_many(
+            [id_ for id_, state in self._keyed.items() if state.status in _MAY_BE_OVERDUE]
+        )
+        overdue = [
+            task
+            for task in waiting.values()
+            if is_expired(task, tx.now) and await gives_way(tx, task, keyed[task.id], self._drafts)
+        ]
+        self._overdue = {task.id for task in overdue}
+        if overdue and self._access.may_change():
+            await settle(tx, await end_overdue(tx, overdue))
+            self._keyed = await read_states(tx, keyed)
 
     async def take(
         self, draft: Draft, record: StoredTask, id_of: Mapping[str, str]
@@ -114,13 +136,9 @@ class Holders:
         if not holders or named.isdisjoint(self._drafts):
             return None
         for holder in reversed(holders[-MOST_PREDECESSORS:]):
-            lacking = [one for one in named if id_of.get(one, one) not in holder.depends_on]
-            if holder.type == draft.record.type and all(one in self._drafts for one in lacking):
-                own = (await self._tx.get_many(holder.own_dependencies)).values()
-                calls = {call_of(one, takes_outputs=one.takes_outputs) for one in own}
-                new = (self._drafts[one] for one in lacking)
-                if all(call_of(one.record, takes_outputs=bool(one.outputs)) in calls for one in new):
-                    return holder
+            is_same_function = holder.type == draft.record.type
+            if is_same_function and await repeats_dependencies(self._tx, draft, holder, self._drafts, id_of):
+                return holder
         return None
 
     async def _last_holders(
@@ -158,8 +176,9 @@ class Holders:
             expect_unused(self._tx, [record.id])
             return record
         # The state has only the status, which rules out most tasks without another read.
-        stored = await self._tx.get(record.id) if state.status in _MAY_BE_CANCELLED else None
-        if stored is None or not await gives_way(self._tx, stored, draft, self._drafts.values()):
+        may_give_way = state.status in _MAY_BE_CANCELLED or record.id in self._overdue
+        stored = await self._tx.get(record.id) if may_give_way else None
+        if stored is None or not await gives_way(self._tx, stored, draft, self._drafts):
             return None
         self.cancelled[record.id] = stored
         del self._keyed[record.id]

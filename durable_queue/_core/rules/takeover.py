@@ -5,16 +5,20 @@ new work. It gets the id of the cancelled task, since a key fixes the id. So it 
 consumer may do. Any other queue first asks the consumer to delete that record.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from hashlib import blake2b
 
 from durable_queue._core.errors import TaskStateError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, kind_of, to_micros
-from durable_queue._core.rules.drafts import Draft, call_of, is_equal_call
+from durable_queue._core.rules.comparing import has_other_arguments
+from durable_queue._core.rules.dependencies import settle
+from durable_queue._core.rules.drafts import Draft
+from durable_queue._core.rules.extending import end_overdue
 from durable_queue._core.rules.failures import confirmed_failure
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
-from durable_queue._core.rules.trees import is_stopping, walk
+from durable_queue._core.rules.trees import is_stopping
+from durable_queue._core.storage.ordering import is_expired
 
 
 class CancelledKeysError(TaskStateError):
@@ -22,26 +26,22 @@ class CancelledKeysError(TaskStateError):
 
     def __init__(self, tasks: dict[str, StoredTask]) -> None:
         super().__init__(
-            f"the cancelled task {next(iter(tasks))!r} has the key of this call, and other arguments. Only a queue can "
-            "replace that task, so nothing was enqueued; delete the task first, or give the call another key"
+            f"the cancelled or expired task {next(iter(tasks))!r} has the key of this call, and other arguments. Only "
+            "a queue can replace it, so nothing was enqueued; delete the task first, or give the call another key"
         )
         self.tasks = tasks
 
 
-async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: Iterable[Draft]) -> bool:
-    """Whether a call is to replace the stored task that has its key. `drafts` has the inputs of the call.
+async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: Mapping[str, Draft]) -> bool:
+    """Whether a call is to replace the stored task that has its key. `drafts` has the inputs of the call, by name.
 
     Raises:
         TaskStateError: it is, but the handler of that task still runs.
     """
     # A task that is only stopping with its owner is resumed for the new call.
     is_ending = is_stopping(stored) and not stored.cancelled_with_parent
-    if stored.is_encrypted or not (is_ending or stored.status is TaskStatus.CANCELLED):
-        return False
-    # The arguments of another version cannot be compared, and an upgrade must not undo a cancel.
-    if stored.payload_version != call.record.payload_version:
-        return False
-    if is_equal_call(call, stored) and not (call.outputs and await _has_other_input(tx, stored, drafts)):
+    is_over = stored.status is TaskStatus.CANCELLED or is_expired(stored, tx.now)
+    if not ((is_ending or is_over) and await has_other_arguments(tx, call, stored, drafts)):
         return False
     if is_ending:
         raise TaskStateError(
@@ -49,20 +49,6 @@ async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: It
             "enqueued; wait for that task, and then enqueue the call again"
         )
     return True
-
-
-async def _has_other_input(tx: Transaction, stored: StoredTask, drafts: Iterable[Draft]) -> bool:
-    """Whether a task has an input of its own, at any depth, that none of some drafts is equal to.
-
-    An input with a key does not count: another call may have stored it, with other arguments.
-    """
-    calls = {call_of(draft.record, takes_outputs=bool(draft.outputs)) for draft in drafts}
-    inputs = [one async for one in walk(tx, [stored], _is_own_input)]
-    return any(call_of(one, takes_outputs=one.takes_outputs) not in calls for one in inputs)
-
-
-def _is_own_input(task: StoredTask) -> bool:
-    return task.is_input and task.is_owned and not task.is_encrypted
 
 
 async def cut_off_dependents(tx: Transaction, ids: Collection[str]) -> None:
@@ -94,7 +80,8 @@ def with_new_idempotency_keys(drafts: Sequence[Draft], cancelled: Mapping[str, S
 
 
 async def free_keys(tx: Transaction, ids: Collection[str]) -> None:
-    """Delete those of some tasks that are still cancelled, for a queue that is about to take over their keys."""
+    """Delete those of some tasks that are still cancelled or overdue, for a queue that takes over their keys."""
+    await settle(tx, await end_overdue(tx, (await tx.get_many(ids)).values()))
     cancelled = [task.id for task in (await tx.get_many(ids)).values() if task.status is TaskStatus.CANCELLED]
     await cut_off_dependents(tx, cancelled)
     for task_id in cancelled:

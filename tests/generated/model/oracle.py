@@ -336,6 +336,7 @@ class Oracle:
         nodes, parents = _with_inheritance(plan, by, self._captured)
         held = by is not None and by.held
         first = list(dict.fromkeys([*plan.asked, *(use.task for use in plan.returned)]))
+        self._expire_for_takeover(plan)
         ids, new_names = self._reached(plan, first)
         returned = tuple(ids[use.task] for use in plan.returned)
         kept = self.items.keys() - {ids[name] for name in new_names}
@@ -533,14 +534,30 @@ class Oracle:
         """S22.6: whether no task has the id of a node, or a cancelled one with other arguments or inputs."""
         if (item := self.items.get(plan.ids[name])) is None:
             return True
-        calls = [(node.type, node.arguments) for node in plan.nodes.values()]
-        inputs = self._below([item], lambda one: one.is_input_of_root and one.is_owned)
-        has_same_inputs = all((one.node.type, one.node.arguments) in calls for one in inputs)
-        if item.node.arguments == plan.nodes[name].arguments and has_same_inputs:
+        if not self._differs(plan, name, item):
             return False
         if item.holds_slot and item.asked_to_stop and not item.with_parent:
             raise RefusedError("TaskStateError")
         return item.status == "cancelled"
+
+    def _differs(self, plan: Plan, name: str, item: Item) -> bool:
+        """S22.6: whether a node has other arguments than a task, or another input in some place."""
+        node = plan.nodes[name]
+        if (node.type, node.arguments) != (item.node.type, item.node.arguments):
+            return True
+        return any(
+            self._differs(plan, new.task, self.items[old.task])
+            for new, old in zip(node.inputs, item.inputs, strict=True)
+            if old.task in self.items and plan.ids[new.task] != old.task
+        )
+
+    def _expire_for_takeover(self, plan: Plan) -> None:
+        """S22.6: an overdue task that is to give way ends first."""
+        first_names = {task_id: name for name, task_id in reversed(plan.ids.items())}
+        overdue = [one for one in self._overdue() if one.id in first_names and one.node.key]
+        if self._expire([one for one in overdue if self._differs(plan, first_names[one.id], one)]):
+            while self._judge(self.items) or self._cancel_inputs_of_expired():
+                pass
 
     def learn_sequences(self, sequences: Mapping[str, int]) -> None:
         """Take the numbers of new tasks: each queue counts upwards, but no clause orders those of two."""

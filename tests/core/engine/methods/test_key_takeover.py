@@ -199,6 +199,71 @@ async def test_an_input_that_another_call_has_stored_does_not_undo_a_cancel(make
     assert (await queue.get_task(first)).status == "cancelled"
 
 
+@atomic_only
+async def test_inputs_in_other_places_are_other_arguments(make_queue):
+    @task
+    async def join(parts: list[str]) -> str:
+        return "".join(parts)
+
+    def call(letters):
+        return join.bind([join.bind([one]).output for one in letters])
+
+    queue = make_queue(tasks=[join])
+    await queue.cancel(first := await queue.enqueue(call("ab"), key="k"))
+
+    await queue.enqueue(call("ba"), key="k")
+
+    assert (await queue.get_task(first)).status == "waiting"
+
+
+@atomic_only
+async def test_another_version_of_an_input_does_not_undo_the_cancel(make_queue):
+    @task
+    async def send(text: str) -> None: ...
+
+    @task(type="render")
+    async def old(name: str) -> str: ...
+
+    @task(type="render", version=2)
+    async def new(who: str) -> str: ...
+
+    queue = make_queue(tasks=[send, old])
+    await queue.cancel(first := await queue.enqueue(send.bind(old.bind("a").output), key="k"))
+
+    await make_queue(tasks=[send, new]).enqueue(send.bind(new.bind("a").output), key="k")
+
+    assert (await queue.get_task(first)).status == "cancelled"
+
+
+@pytest.mark.parametrize(("n", "ran"), [(1, []), (2, [2])])
+async def test_a_task_whose_time_ended_while_no_queue_ran_counts_as_expired(
+    make_queue, clock, remind, seen, n, ran
+):
+    queue = make_queue(work=remind, other=remind)
+    first = await queue.enqueue(Work(1), key="k", expires_in=HOUR)
+    dependent = await queue.enqueue(Other(), depends_on=[first])
+    clock.advance(2 * HOUR)
+
+    await queue.enqueue(Work(n), key="k")
+
+    await run_all(queue)
+    assert [n for n, _ in seen] == ran
+    assert (await queue.get_task(dependent)).status == "cancelled"
+
+
+async def test_a_queue_beside_the_consumer_takes_over_from_an_overdue_task(programs):
+    consumer, other = await programs.open(), await programs.open()
+    other.register(Work)
+    await consumer.start(paused=True)
+    first = await other.enqueue(Work(1), key="k", expires_in=HOUR)
+    programs.clock.advance(2 * HOUR)
+
+    await programs.answer(other.enqueue(Work(2), key="k"))
+
+    record = await other.get_task(first)
+    assert (record.status, record.payload) == ("pending", {"n": 2})
+
+
 async def test_a_retry_of_the_new_call_leaves_the_dependents_of_the_old_one(make_queue):
     queue = make_queue(work=fail, other=succeed)
     first = await queue.enqueue(Work(1), key="k")

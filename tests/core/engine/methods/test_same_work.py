@@ -91,6 +91,26 @@ async def test_a_double_click_on_a_chain_runs_the_link_with_the_key_once(queue, 
     assert ids[0] == ids[1] != ids[2]
 
 
+@pytest.mark.parametrize("by_output", [False, True])
+async def test_a_chain_that_differs_further_up_is_no_double_click(make_queue, by_output):
+    @task
+    async def echo(n: int) -> int:
+        return n
+
+    queue, ids = make_queue(tasks=[echo]), []
+    for n in 1, 1, 2:
+        graph = TaskGraph()
+        if by_output:
+            graph.add(echo.bind(echo.bind(n).output), name="build")
+        else:
+            graph.add(echo.bind(n), name="write")
+            graph.add(echo.bind(0), name="build", depends_on=["write"])
+        graph.add(echo.bind(0), name="deploy", depends_on=["build"], deduplication_key="site")
+        ids.append((await queue.enqueue_graph(graph))["deploy"])
+
+    assert ids[0] == ids[1] != ids[2]
+
+
 async def test_two_functions_with_one_key_in_one_call_both_run(queue, ran):
     graph = TaskGraph()
     for call in Work(), Other(), Work():
