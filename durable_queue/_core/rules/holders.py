@@ -1,7 +1,7 @@
 """What becomes of the drafts of one enqueue that have a key of either kind (S2.3, S2.10, S22.6)."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.rules.dependencies import DependencyState, read_states, settle, state_of
@@ -11,7 +11,7 @@ from durable_queue._core.rules.keys import Access, as_successor, find_holders, w
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed, was_claimed
 from durable_queue._core.storage.ordering import is_expired
-lazy from durable_queue._core.rules.comparing import repeats_dependencies
+lazy from durable_queue._core.rules.comparing import Comparer
 lazy from durable_queue._core.rules.takeover import (
     CancelledKeysError,
     cut_off_dependents,
@@ -53,7 +53,6 @@ class Holders:
         self.cancelled: dict[str, StoredTask] = {}
         self._tx, self._access, self._spawner = tx, access, spawner
         self._keyed: dict[str, DependencyState] = {}
-        self._overdue: set[str] = set()
         self._drafts = {draft.name: draft for draft in drafts}
         self._taken_ids: set[str] = set()
         self._new_by_key: dict[str, list[StoredTask]] = {}
@@ -61,10 +60,17 @@ class Holders:
         self._extensions: list[tuple[str, StoredTask]] = []
         self._extensions_of_new: list[tuple[str, StoredTask]] = []
 
+    @cached_property
+    def _comparer(self) -> Comparer:
+        return Comparer(self._tx, self._drafts.values())
+
     async def read_keys(self, keyed: Mapping[str, Draft]) -> None:
         """Read the tasks that have the ids of the drafts with a `key`, which are given by those ids. It comes first.
 
         An overdue task that is to give way is ended now, because its end may change the others.
+
+        Raises:
+            CancelledKeysError: there is such a task, and this transaction may only insert.
         """
         tx = self._tx
         self._keyed = await read_states(tx, keyed)
@@ -74,10 +80,11 @@ class Holders:
         overdue = [
             task
             for task in waiting.values()
-            if is_expired(task, tx.now) and await gives_way(tx, task, keyed[task.id], self._drafts)
+            if is_expired(task, tx.now) and await gives_way(tx, task, keyed[task.id], self._comparer)
         ]
-        self._overdue = {task.id for task in overdue}
-        if overdue and self._access.may_change():
+        if overdue:
+            if not self._access.may_change():
+                raise CancelledKeysError({task.id: task for task in overdue})
             await settle(tx, await end_overdue(tx, overdue))
             self._keyed = await read_states(tx, keyed)
 
@@ -137,7 +144,7 @@ class Holders:
             return None
         for holder in reversed(holders[-MOST_PREDECESSORS:]):
             is_same_function = holder.type == draft.record.type
-            if is_same_function and await repeats_dependencies(self._tx, draft, holder, self._drafts, id_of):
+            if is_same_function and await self._comparer.repeats_dependencies(draft, holder, id_of):
                 return holder
         return None
 
@@ -176,9 +183,8 @@ class Holders:
             expect_unused(self._tx, [record.id])
             return record
         # The state has only the status, which rules out most tasks without another read.
-        may_give_way = state.status in _MAY_BE_CANCELLED or record.id in self._overdue
-        stored = await self._tx.get(record.id) if may_give_way else None
-        if stored is None or not await gives_way(self._tx, stored, draft, self._drafts):
+        stored = await self._tx.get(record.id) if state.status in _MAY_BE_CANCELLED else None
+        if stored is None or not await gives_way(self._tx, stored, draft, self._comparer):
             return None
         self.cancelled[record.id] = stored
         del self._keyed[record.id]

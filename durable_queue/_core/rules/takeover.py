@@ -10,7 +10,7 @@ from hashlib import blake2b
 
 from durable_queue._core.errors import TaskStateError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, kind_of, to_micros
-from durable_queue._core.rules.comparing import has_other_arguments
+from durable_queue._core.rules.comparing import Comparer
 from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.drafts import Draft
 from durable_queue._core.rules.extending import end_overdue
@@ -32,8 +32,8 @@ class CancelledKeysError(TaskStateError):
         self.tasks = tasks
 
 
-async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: Mapping[str, Draft]) -> bool:
-    """Whether a call is to replace the stored task that has its key. `drafts` has the inputs of the call, by name.
+async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, comparer: Comparer) -> bool:
+    """Whether a call is to replace the stored task that has its key.
 
     Raises:
         TaskStateError: it is, but the handler of that task still runs.
@@ -41,7 +41,7 @@ async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, drafts: Ma
     # A task that is only stopping with its owner is resumed for the new call.
     is_ending = is_stopping(stored) and not stored.cancelled_with_parent
     is_over = stored.status is TaskStatus.CANCELLED or is_expired(stored, tx.now)
-    if not ((is_ending or is_over) and await has_other_arguments(tx, call, stored, drafts)):
+    if not ((is_ending or is_over) and await comparer.has_other_arguments(call, stored)):
         return False
     if is_ending:
         raise TaskStateError(
@@ -80,9 +80,15 @@ def with_new_idempotency_keys(drafts: Sequence[Draft], cancelled: Mapping[str, S
 
 
 async def free_keys(tx: Transaction, ids: Collection[str]) -> None:
-    """Delete those of some tasks that are still cancelled or overdue, for a queue that takes over their keys."""
-    await settle(tx, await end_overdue(tx, (await tx.get_many(ids)).values()))
-    cancelled = [task.id for task in (await tx.get_many(ids)).values() if task.status is TaskStatus.CANCELLED]
+    """Delete those of some tasks that are still cancelled, for a queue that is about to take over their keys.
+
+    If some are overdue, only end those. The queue then checks its call against what has followed, and asks again.
+    """
+    tasks = (await tx.get_many(ids)).values()
+    if overdue := await end_overdue(tx, tasks):
+        await settle(tx, overdue)
+        return
+    cancelled = [task.id for task in tasks if task.status is TaskStatus.CANCELLED]
     await cut_off_dependents(tx, cancelled)
     for task_id in cancelled:
         tx.remove(task_id)

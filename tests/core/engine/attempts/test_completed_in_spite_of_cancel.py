@@ -11,12 +11,15 @@ from tests.core.engine.common import (
     ENDS,
     HOUR,
     POLICIES,
+    RUN,
     assert_task,
     atomic_only,
     memory_only,
     run_all,
     statuses,
 )
+from tests.core.engine.handlers import Handler, succeed
+from tests.helpers.support import Other, Work
 from tests.helpers.waiting import DEADLINE, eventually
 
 
@@ -169,3 +172,20 @@ async def test_a_recovery_that_finds_the_marked_effect_calls_off_the_dependents(
     await run_all(second)
 
     assert await statuses(second, ids) == ["completed", "cancelled", "cancelled"]
+
+
+async def test_a_cleanup_starts_if_its_other_dependency_completes_in_the_same_write(make_queue):
+    """S6.17, S4.6."""
+    handler = Handler()
+    queue = make_queue(work=handler, other=succeed, max_concurrent_tasks=3)
+    _, asked, beside = [await queue.enqueue(Work(n)) for n in range(3)]
+    dependent = await queue.enqueue(Other(1), depends_on=[asked])
+    cleanup = await queue.enqueue(Other(2), depends_on=[dependent, beside], on_dependency_failure=RUN)
+    await queue.start()
+    await eventually(lambda: handler.starts == 3)
+    await queue.cancel(asked, force=False)
+
+    handler.released.set()
+
+    await queue.drain()
+    assert (await queue.get_task(cleanup)).status == "completed"

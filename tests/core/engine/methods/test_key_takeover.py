@@ -1,5 +1,6 @@
 """A call with other arguments takes over the `key` of a cancelled task (S22.6), and an edited graph is refused."""
 
+import asyncio
 import sqlite3
 from contextlib import closing
 
@@ -10,7 +11,9 @@ from durable_queue.testing import advance
 from durable_queue_sqlite import SqliteEnqueuer
 from tests.core.engine.common import HOUR, RUN, atomic_only, run_all
 from tests.core.engine.handlers import Handler, fail, succeed
+from tests.core.engine.two_programs import POLL
 from tests.helpers.support import Other, Work
+from tests.helpers.waiting import eventually
 
 
 @pytest.fixture
@@ -217,6 +220,40 @@ async def test_inputs_in_other_places_are_other_arguments(make_queue):
 
 
 @atomic_only
+async def test_the_order_of_a_dict_of_outputs_does_not_undo_a_cancel(make_queue):
+    @task
+    async def join(parts: dict[str, str]) -> str:
+        return "".join(parts)
+
+    def call(letters):
+        return join.bind({one: join.bind({one: ""}).output for one in letters})
+
+    queue = make_queue(tasks=[join])
+    await queue.cancel(first := await queue.enqueue(call("ab"), key="k"))
+
+    await queue.enqueue(call("ba"), key="k")
+
+    assert (await queue.get_task(first)).status == "cancelled"
+
+
+@atomic_only
+async def test_an_input_of_another_function_is_another_input_whatever_its_key(make_queue):
+    @task
+    async def read(text: str) -> str: ...
+
+    @task
+    async def scan(text: str) -> str: ...
+
+    queue = make_queue(tasks=[read, scan])
+    first = await queue.enqueue(read.bind(read.bind("a").options(key="doc").output), key="k")
+    await queue.cancel(first)
+
+    await queue.enqueue(read.bind(scan.bind("a").options(key="doc").output), key="k")
+
+    assert (await queue.get_task(first)).status == "waiting"
+
+
+@atomic_only
 async def test_another_version_of_an_input_does_not_undo_the_cancel(make_queue):
     @task
     async def send(text: str) -> None: ...
@@ -252,16 +289,29 @@ async def test_a_task_whose_time_ended_while_no_queue_ran_counts_as_expired(
 
 
 async def test_a_queue_beside_the_consumer_takes_over_from_an_overdue_task(programs):
-    consumer, other = await programs.open(), await programs.open()
-    other.register(Work)
+    @task
+    async def work(n: int) -> None: ...
+
+    consumer, other = await programs.open(), await programs.open(tasks=[work])
     await consumer.start(paused=True)
-    first = await other.enqueue(Work(1), key="k", expires_in=HOUR)
+
+    def chain(n, **options):
+        graph = TaskGraph()
+        graph.add(work.bind(n).options(key="a", **options), name="a")
+        graph.add(work.bind(n).options(key="b"), depends_on=["a"])
+        return graph
+
+    await other.enqueue_graph(chain(1, expires_in=HOUR))
     programs.clock.advance(2 * HOUR)
 
-    await programs.answer(other.enqueue(Work(2), key="k"))
+    enqueuing = asyncio.ensure_future(other.enqueue_graph(chain(2)))
+    while not enqueuing.done():
+        await eventually(lambda: enqueuing.done() or ("free_keys", 0) in programs.requests())
+        await advance(consumer, programs.clock, POLL)
 
-    record = await other.get_task(first)
-    assert (record.status, record.payload) == ("pending", {"n": 2})
+    await enqueuing
+    stored = [(record.status, record.payload["n"]) for record in await other.get_tasks()]
+    assert stored == [("pending", 2), ("waiting", 2)]
 
 
 async def test_a_retry_of_the_new_call_leaves_the_dependents_of_the_old_one(make_queue):

@@ -10,7 +10,7 @@ from durable_queue import ManualGate, TaskGraph, task
 from durable_queue.testing import advance
 from durable_queue_sqlite import SqliteEnqueuer
 from tests.core.engine.common import HOUR, MINUTE, SECOND, atomic_only, run_all, tries
-from tests.core.engine.handlers import Failing
+from tests.core.engine.handlers import Failing, Handler
 from tests.core.engine.two_programs import POLL
 from tests.helpers.support import Other, Work
 
@@ -109,6 +109,35 @@ async def test_a_chain_that_differs_further_up_is_no_double_click(make_queue, by
         ids.append((await queue.enqueue_graph(graph))["deploy"])
 
     assert ids[0] == ids[1] != ids[2]
+
+
+async def test_a_click_after_the_cancel_of_a_running_link_is_no_double_click(make_queue, note, ran):
+    build = Handler()
+    queue = make_queue(work=note, other=build, max_concurrent_tasks=4)
+    chain = TaskGraph()
+    chain.add(Other(), name="build")
+    chain.add(Work(), depends_on=["build"], deduplication_key="site")
+    first = await queue.enqueue_graph(chain)
+    await queue.start()
+    await build.began.wait()
+    await queue.cancel(first["build"], force=False)
+
+    await queue.enqueue_graph(chain)
+
+    build.released.set()
+    await queue.drain()
+    assert ran == [Work()]
+
+
+async def test_a_double_click_is_seen_whatever_the_order_of_the_stored_dependencies(queue):
+    stored, ids = [await queue.enqueue(Other(n)) for n in (1, 2, 3)], []
+    for named in stored, stored[1::-1]:
+        graph = TaskGraph()
+        graph.add(Other(), name="build")
+        graph.add(Work(), name="deploy", depends_on=["build", *named], deduplication_key="site")
+        ids.append((await queue.enqueue_graph(graph))["deploy"])
+
+    assert ids[0] == ids[1]
 
 
 async def test_two_functions_with_one_key_in_one_call_both_run(queue, ran):
