@@ -9,12 +9,12 @@ from collections.abc import Collection, Mapping, Sequence
 from hashlib import blake2b
 
 from durable_queue._core.errors import TaskStateError
-from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, kind_of, to_micros
+from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, to_micros
 from durable_queue._core.rules.comparing import Comparer
 from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.drafts import Draft
 from durable_queue._core.rules.extending import end_overdue
-from durable_queue._core.rules.failures import confirmed_failure
+from durable_queue._core.rules.failures import confirmed_failure, is_cancelled_by_dependency
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
 from durable_queue._core.rules.trees import is_stopping
@@ -54,9 +54,8 @@ async def gives_way(tx: Transaction, stored: StoredTask, call: Draft, comparer: 
 async def cut_off_dependents(tx: Transaction, ids: Collection[str]) -> None:
     """Keep the tasks that were cancelled with some old calls from coming back with a retry of the new ones (S6.11)."""
     for task in await tx.dependents_of(ids, without=()):
-        failure = task.last_failure
-        if task.status is TaskStatus.CANCELLED and failure is not None and kind_of(failure) == "dependency":
-            tx.put(changed(task, last_failure=confirmed_failure(failure)))
+        if task.last_failure and is_cancelled_by_dependency(task):
+            tx.put(changed(task, last_failure=confirmed_failure(task.last_failure)))
 
 
 def in_place_of(cancelled: StoredTask, call: StoredTask) -> StoredTask:

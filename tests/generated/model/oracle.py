@@ -824,6 +824,8 @@ class Oracle:
             pass
         stopping = [one.id for one in self._below([parent]) if one.holds_slot and one.asked_to_stop]
         for item in self._below([parent]):
+            if keyed and (item.status, item.reason) == ("cancelled", "DependencyFailedError"):
+                item.is_confirmed = True
             if item.held_with_owner and (item.id in reached or not item.is_active):
                 parent.held_spawns, item.held_spawns = parent.held_spawns | item.held_spawns, frozenset()
         added = tuple(sorted(set(stopping) - set(parent.dependencies)))

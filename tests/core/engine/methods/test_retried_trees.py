@@ -207,3 +207,32 @@ async def test_the_last_tree_waits_for_the_first_if_the_middle_one_is_cancelled(
     await backups.queue.cancel(middle)
 
     assert await backups.turns() == ["aa", "cc"]
+
+
+async def test_a_child_that_a_fresh_retry_has_dropped_stays_cancelled_when_its_input_is_retried(make_queue):
+    """S23.6."""
+    outages, sent = [ConnectionError(), ConnectionError()], []
+
+    @task
+    async def log_in() -> str:
+        if outages:
+            raise outages.pop()
+        return "token"
+
+    @task
+    async def send(token: str) -> None:
+        sent.append(token)
+
+    @task
+    async def campaign() -> None:
+        return send.bind(log_in.bind().options(key="account").output).output
+
+    queue = make_queue(tasks=[log_in, send, campaign])
+    await queue.start()
+    await queue.wait(root := await queue.enqueue(campaign.bind()))
+
+    for fresh in True, False:
+        await queue.retry(root, fresh=fresh)
+        await queue.drain()
+
+    assert sent == ["token"]
