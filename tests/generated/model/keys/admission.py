@@ -116,7 +116,9 @@ def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: 
             # A storage that notices expiry late may have ended a holder in this very step (S8.2).
             last = [one.id for one in last_of(holders)]
             is_needless = all(one in working and is_active(step.after.get(one)) for one in last)
-            assert not (last and is_needless), f"{name} is stored, although {last} will do the work"
+            assert not (last and is_needless) or _has_hidden_holder(step, node), (
+                f"{name} is stored, although {last} will do the work"
+            )
         elif node.deduplication_key and not is_stored:
             able = working | fellows
             assert able, f"{name} is dropped, although no task will do the work"
@@ -127,6 +129,15 @@ def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: 
             )
         stored.add(task_id)
         names += dict.fromkeys(use.task for use in node.inputs if is_stored and use.task not in names)
+
+
+def _has_hidden_holder(step: Step, node: Node) -> bool:
+    """Whether the oldest task of a key is a successor. Two queues can number tasks so while the clock stands still.
+
+    The search for the holders begins at the oldest, and so misses those before it.
+    """
+    holders = step.holders(node.deduplication_key, step.before)
+    return any(one.id in holders[0].depends_on for one in holders)
 
 
 def _is_same_work(node: Node, dependencies: set[str], holder: StoredTask) -> bool:
