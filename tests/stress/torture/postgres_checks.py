@@ -26,10 +26,9 @@ def consumers(record, _):
             yield f"a deposed consumer wrote {change} after {writer}"
 
 
-def keys(record, lines):
+def keys(record, _):
     """No commit leaves two active tasks with one key, unless one follows another (S2.10)."""
-    asked_to_stop = {line["task"] for line in _of_kind(lines, "steer") if line["verb"] == "cancel"}
-    followed = {id_: asked_to_stop & ids for id_, ids in _predecessors(record).items()}
+    followed = _predecessors(record)
     holders = defaultdict(set)
     for commit in record.commits:
         added = set()
@@ -127,8 +126,10 @@ def steering(record, lines):
     for change in changes:
         if change.after == "failed" and change.task_id not in failing:
             yield f"a task has failed: {change}"
+        # S6.17: a dependency may have completed in spite of its cancel.
         if change.after == "cancelled" and not (
-            most("cancel", change.task_id) or unsuccessful.intersection(change.depends_on)
+            any(most("cancel", one) for one in (change.task_id, *(change.depends_on or ())))
+            or unsuccessful.intersection(change.depends_on)
         ):
             yield f"nobody has asked for {change}"
     for task_id in reopened.keys() | failing:

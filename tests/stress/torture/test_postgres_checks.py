@@ -9,8 +9,6 @@ from tests.stress.torture.postgres_audit import Change, Record
 
 pytestmark = pytest.mark.slow
 
-CANCEL = {"kind": "steer", "verb": "cancel", "task": "old", "outcome": "begun"}
-
 
 def record_of(*statuses, key="k", follows=True):
     """Return a record in which the tasks "old" and "new" get these statuses, each in a commit of its own."""
@@ -21,12 +19,10 @@ def record_of(*statuses, key="k", follows=True):
     return Record(commits, dict(statuses), [], set())
 
 
-@pytest.mark.parametrize(
-    ("follows", "lines", "findings"), [(True, [CANCEL], 0), (True, [], 1), (False, [CANCEL], 1)]
-)
-def test_a_second_holder_has_to_follow_one_that_was_asked_to_stop(follows, lines, findings):
+@pytest.mark.parametrize(("follows", "findings"), [(True, 0), (False, 1)])
+def test_a_second_holder_has_to_follow_the_first(follows, findings):
     record = record_of(("old", "running"), ("new", "waiting"), follows=follows)
-    assert len(list(postgres_checks.keys(record, lines))) == findings
+    assert len(list(postgres_checks.keys(record, []))) == findings
 
 
 @pytest.mark.parametrize(("key", "is_early", "findings"), [("k", False, 0), ("k", True, 1), (None, False, 1)])
