@@ -120,7 +120,7 @@ def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: 
                 f"{name} is stored, although {last} will do the work"
             )
         elif node.deduplication_key and not is_stored:
-            able = working | fellows
+            able = working | fellows | _twins(step, act, node)
             assert able, f"{name} is dropped, although no task will do the work"
             assert name not in answers or answers[name] in able, f"{answers[name]} will not do the work"
             stand_ins = [step.after.get(one) for one in ([answers[name]] if name in answers else able)]
@@ -129,6 +129,20 @@ def _is_dropped_only_for_a_holder_that_works(step: Step, act: Enqueued, answer: 
             )
         stored.add(task_id)
         names += dict.fromkeys(use.task for use in node.inputs if is_stored and use.task not in names)
+
+
+def _twins(step: Step, act: Enqueued, node: Node) -> set[str]:
+    """S2.3: return the working holders that have an equal call for each dependency that the enqueue adds."""
+    nodes = act.plan.nodes
+    added = [nodes[one] for one in node.depends_on if one in nodes]
+    wanted = {(STORED_TYPES.get(one.type, one.type), one.secret) for one in added}
+    return {
+        holder.id
+        for holder in step.holders(node.deduplication_key, step.before)
+        if _is_same_work(node, set(node.depends_on) - nodes.keys(), holder)
+        and wanted <= {(one.type, secret_of(one)) for one in map(step.before.get, holder.depends_on) if one}
+        and _will_do_the_work(step, holder, node, act.by)
+    }
 
 
 def _has_hidden_holder(step: Step, node: Node) -> bool:
@@ -257,7 +271,8 @@ def _takes_the_dependents_along(step: Step, act: Retried) -> None:
     completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
     # A part of a tree may have to stay ended with the task that has the key.
     keyed = [task for task in step.before.values() if task.deduplication_key and has_failed(task)]
-    excused = {*below(step.before, keyed), *(call.id for call in _outdated_calls(step, act.is_chosen))}
+    outdated = _outdated_calls(step, act.is_chosen)
+    excused = {*below(step.before, keyed + outdated), *(call.id for call in outdated)}
     for task in filter(has_fallen, step.before.values()):
         open_ = set(task.depends_on) - completed
         if open_ and open_ <= chosen and task.id not in excused:
