@@ -399,5 +399,5 @@ async def test_a_call_with_other_arguments_is_refused_if_a_cancelled_task_has_it
     enqueuer = PostgresEnqueuer(db, queue)
 
     assert await enqueuer.enqueue(Work(1), key="k") == cancelled
-    with pytest.raises(TaskStateError, match="Only a queue can replace that task"):
+    with pytest.raises(TaskStateError, match="Only a queue can replace it"):
         await enqueuer.enqueue(Work(2), key="k")
