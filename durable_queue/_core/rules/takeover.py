@@ -10,7 +10,6 @@ from hashlib import blake2b
 
 from durable_queue._core.errors import TaskStateError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key, to_micros
-from durable_queue._core.rules.comparing import Comparer
 from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.drafts import Draft
 from durable_queue._core.rules.extending import end_overdue
@@ -19,6 +18,7 @@ from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
 from durable_queue._core.rules.trees import is_stopping
 from durable_queue._core.storage.ordering import is_expired
+lazy from durable_queue._core.rules.comparing import Comparer
 
 
 class CancelledKeysError(TaskStateError):
