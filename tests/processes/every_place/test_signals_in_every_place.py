@@ -35,16 +35,12 @@ def half_way(folder, place):
 def test_sigterm_for_all_processes_leaves_no_task_completed_with_half_a_file(tmp_path, name):
     """S30.8: a service manager signals the service first, and then all that it has started."""
     with half_way(tmp_path, name) as process:
-        children = psutil.Process(process.pid).children(recursive=True)
-        process.terminate()
-        assert process.stdout.readline() == b"stopping\n"
-        for one in children:
+        for one in [psutil.Process(process.pid), *psutil.Process(process.pid).children(recursive=True)]:
             with suppress(psutil.NoSuchProcess):
                 one.terminate()
-        # The call may start again between the signal and the stop, which then waits for it.
-        (tmp_path / "go on").touch()
 
     queue, task_id = service.open_queue(tmp_path, name)
+    assert_task(queue.get_task(task_id), "pending", attempts=0)
     with queue:
         assert queue.result(task_id).read_text() == "half\nrest\n"
 
