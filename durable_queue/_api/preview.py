@@ -11,6 +11,7 @@ from durable_queue._core.rules.outdated import Bookmark
 from durable_queue._core.rules.reopening import Chosen, retry
 from durable_queue._core.rules.rescheduling import reschedule
 from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.witnesses import Witnesses
 from durable_queue._core.storage.boundary import StorageBoundary
 from durable_queue._core.storage.interface import QueueStorage
 from durable_queue._core.util.checks import check_id_or_group, check_name, instant_before
@@ -105,10 +106,10 @@ class Preview:
         """See `DurableQueue.purge`."""
         not_after, total = instant_before(self._tx.now, older_than, "older_than"), 0
         for status in deleting.purgeable(statuses):
-            after = None
+            after, witnesses = None, Witnesses()
             while True:
                 count, after = await self._try(
-                    deleting.purge_batch(self._tx, status, not_after=not_after, after=after)
+                    deleting.purge_batch(self._tx, status, witnesses, not_after=not_after, after=after)
                 )
                 total += count
                 if after is None:

@@ -6,12 +6,13 @@ from durable_queue import TaskStatus
 from durable_queue._core.rules import deleting
 from durable_queue._core.rules.retention import Sweep
 from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.witnesses import Witnesses
 from durable_queue._core.storage.boundary import StorageBoundary
 from tests.core.rules.world import NOW, World, record
 
 
 async def purge(tx, after):
-    return (await deleting.purge_batch(tx, TaskStatus.COMPLETED, not_after=None, after=after))[1]
+    return (await deleting.purge_batch(tx, TaskStatus.COMPLETED, Witnesses(), not_after=None, after=after))[1]
 
 
 async def sweep(tx, after):

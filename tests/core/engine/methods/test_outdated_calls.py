@@ -1,16 +1,18 @@
 """A retry of many tasks leaves the calls alone that newer ones have replaced."""
 
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
 from durable_queue import DeadReason, Save, TaskContext, TaskFailure, TaskStateError, TaskStatus, task
+from durable_queue._core.rules import deleting, retention
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import change_many
 from durable_queue._operator.selection import Selection
-from durable_queue.testing import FAKE_START
-from tests.core.engine.common import atomic_only, counted_calls, memory_only, record_of, statuses
+from durable_queue.testing import FAKE_START, advance
+from tests.core.engine.common import HOUR, atomic_only, counted_calls, memory_only, record_of, statuses
 
 
 class Notes:
@@ -313,3 +315,56 @@ async def test_a_fresh_retry_by_filters_brings_no_outdated_call_back(make_queue)
     )
 
     assert notes.uploaded == ["new"]
+
+
+async def purge(queue, clock):
+    await queue.purge()
+
+
+async def let_the_retention_pass(queue, clock):
+    await advance(queue, clock, 3 * HOUR)
+
+
+@atomic_only
+@pytest.mark.parametrize("delete_old_tasks", [purge, let_the_retention_pass])
+@pytest.mark.parametrize("status", ["failed", "cancelled"])
+async def test_an_outdated_task_stays_outdated_when_old_tasks_are_deleted(
+    make_queue, clock, monkeypatch, delete_old_tasks, status
+):
+    """S6.4, S6.5: one newer call stays for each key, however many batches and purges there are."""
+    monkeypatch.setattr(deleting, "PURGE_BATCH", 2)
+    monkeypatch.setattr(retention, "PURGE_BATCH", 2)
+    notes = Notes(partial(make_queue, retention=None if delete_old_tasks is purge else HOUR))
+    queue, kept = notes.queue, []
+    await queue.start()
+    for key in "first", "second":
+        notes.is_online = False
+        old = await notes.save("old", deduplication_key=key, delay=HOUR if status == "cancelled" else None)
+        await queue.cancel(old)
+        notes.is_online = True
+        newer = [await notes.save(text, deduplication_key=key) for text in ("old", "a", "b", "c")]
+        kept += [old, newer[1]]
+        await delete_old_tasks(queue, clock)
+        await notes.save("d", deduplication_key=key)
+        await delete_old_tasks(queue, clock)
+
+    assert [one.id for one in await queue.get_tasks()] == kept
+    assert await queue.dead_letters() == []
+    for old in kept[::2]:
+        with pytest.raises(TaskStateError, match="outdated"):
+            await queue.retry(old)
+
+    await queue.purge(statuses={status})
+    await delete_old_tasks(queue, clock)
+    assert await queue.get_tasks() == []
+
+
+@atomic_only
+async def test_a_purge_of_all_ended_tasks_keeps_none_and_its_preview_agrees(notes):
+    await notes.save("old")
+    notes.is_online = True
+    await notes.save("new")
+    queue, ended = notes.queue, {"completed", "failed"}
+
+    assert await queue.preview().purge() == await queue.purge() == 0
+    assert await queue.preview().purge(statuses=ended) == await queue.purge(statuses=ended) == 2
