@@ -5,14 +5,12 @@ import math
 import os
 import signal
 import threading
-import traceback
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from types import FrameType
-from typing import Any, Self, overload, override
+from typing import Any, Self, overload
 
 from durable_queue._api.blocking import BlockingQueue
 from durable_queue._api.durable import DurableQueue
@@ -27,9 +25,6 @@ from durable_queue._core.util.times import Duration
 _ALWAYS_HANDLED = (signal.SIGINT, signal.SIGTERM)
 _HANDLED_IF_FREE = tuple(getattr(signal, name) for name in ("SIGHUP", "SIGBREAK") if hasattr(signal, name))
 _DEFAULT_HANDLERS = (signal.SIG_DFL, signal.default_int_handler)
-
-_WAKE: signal.Signals | None = getattr(signal, "SIGURG", None)
-"""The signal that wakes the main thread. Its default action is to do nothing, so a late one does no harm."""
 
 
 class SignalReceiver:
@@ -132,7 +127,6 @@ class _Dispatcher:
         # By process, so that a forked child starts without receivers.
         self._receivers: defaultdict[Process, list[SignalReceiver]] = defaultdict(list)
         self._previous: dict[int, Any] = {}
-        self._questions: deque[Future[None]] = deque()
 
     def add(self, receiver: SignalReceiver) -> None:
         """Add a receiver and install the signal handler."""
@@ -167,34 +161,6 @@ class _Dispatcher:
         finally:
             if receiver in receivers:
                 receivers.remove(receiver)
-
-    def accept_questions(self) -> None:
-        """Let `ask_main_thread` work until the last receiver is removed, unless the program uses its signal."""
-        if _WAKE is not None and signal.getsignal(_WAKE) is signal.SIG_DFL:
-            self._previous[_WAKE] = signal.SIG_DFL
-            signal.signal(_WAKE, self._answer)
-
-    async def ask_main_thread(self) -> None:
-        """Return once the main thread has handled the signals that this process has received so far.
-
-        This sends that thread one more signal, because Python calls the handlers in the order of the signals' numbers.
-        """
-        if _WAKE is None or signal.getsignal(_WAKE) != self._answer:
-            return
-        question = Future[None]()
-        self._questions.append(question)
-        signal.pthread_kill(threading.main_thread().ident or 0, _WAKE)
-        await asyncio.wrap_future(question)
-
-    def _answer(self, _: int, frame: FrameType | None) -> None:
-        # A handler that this one has interrupted may not have recorded its signal yet. The question then times out.
-        if any(caller.f_code is self._handle.__code__ for caller, _ in traceback.walk_stack(frame)):
-            return
-        # This handler may interrupt itself, and take the last question.
-        with suppress(IndexError):
-            while question := self._questions.popleft():
-                if question.set_running_or_notify_cancel():
-                    question.set_result(None)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
         received, receivers = signal.Signals(number), tuple(self._receivers[Process.current])
@@ -347,15 +313,9 @@ class BlockingStopping(_Stopping):
         """
         return self.received or self._blocking.call(self._wait(timeout))
 
-    @override
-    async def _begin(self) -> None:
-        engine_of(self._queue).consumer.interruptions.ask_main_thread = _dispatcher.ask_main_thread
-        await super()._begin()
-
     def __enter__(self) -> Self:
         _dispatcher.add(self._receiver)
         try:
-            _dispatcher.accept_questions()
             self._blocking.call(self._begin())
         except BaseException:
             _dispatcher.remove(self._receiver)
@@ -386,8 +346,7 @@ def stop_on_signals(
     A handler that the program or its server has set before is called at each signal, too. The queue is then closed when
     the block is left, so that requests which the server still finishes can enqueue. A program that handles SIGTERM but
     not SIGHUP or SIGBREAK receives those as SIGTERM. If the program has its own handler for SIGHUP or SIGBREAK, that
-    signal does not stop the queue. A `BlockingQueue` also uses SIGURG to wake the main thread, so wait with `wait` and
-    not with ``signal.pause``.
+    signal does not stop the queue.
 
     Args:
         queue: the queue; ``async with`` for a `DurableQueue`, ``with`` for a `BlockingQueue`.

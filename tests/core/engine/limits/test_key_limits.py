@@ -324,6 +324,30 @@ async def test_a_fault_of_the_storage_loses_no_task(make, flaky, clock, operatio
     assert sorted(order, key=lambda n: n // 100) == [0, 1, 2, 100, 101, 200]
 
 
+@atomic_only
+async def test_a_task_starts_although_the_write_of_only_its_key_has_failed(make, flaky, clock):
+    """S14.12, S10.1: the stored record equals the new one, so that write seems to have been stored."""
+    unkeyed = await make(work=succeed).enqueue(Work(1))
+    queue, held = make(storage=flaky, max_concurrent_tasks=2), Held()
+    queue.register(Work, held, max_concurrent=1, limit_by=hundreds)
+    await queue.hold(unkeyed)
+    await queue.start()
+    await queue.enqueue_all([Work(0), Work(2)])
+    await settle()
+    await queue.pause()
+    await queue.release(unkeyed)
+
+    flaky.fail("apply")
+    await queue.resume()
+    await settle()
+    clock.advance(MINUTE)
+    await settle()
+    held.end(0)
+    await settle()
+
+    assert held.started == [0, 1]
+
+
 async def test_tasks_of_another_process_pass_a_key_that_waits(programs):
     """S14.12, S14.13: with or without their keys, and at their priority."""
     consumer, producer, held = await programs.open(max_concurrent_tasks=3), await programs.open(), Held()
