@@ -3,7 +3,8 @@
 Each enqueue gives its tasks new ids, so ids cannot be compared. The two sides are followed place by place instead.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
 
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import split_off_ids
@@ -16,31 +17,25 @@ from durable_queue._core.util.json_text import Unordered
 type _Match = tuple[str, str]
 """What a draft refers to, by name or by id, and the id that a stored task has in the same place."""
 
-type _Pair = tuple[Draft, StoredTask]
+type _Rule = Callable[[Draft | None, StoredTask | None], set[_Match] | None]
+"""Compares the two sides of a match. It returns None if they differ, and otherwise the matches that are to be compared
+next. A side is None if the task is deleted, or if the draft names a stored task."""
 
 
 class Comparer:
-    """Compares the drafts of one enqueue. It remembers what was equal, because many drafts may need one wide task."""
+    """Compares the drafts of one enqueue. It remembers its answers, because many drafts may need the same tasks."""
 
     def __init__(self, tx: Transaction, drafts: Iterable[Draft]) -> None:
         self._tx = tx
         self._drafts = {draft.name: draft for draft in drafts}
-        self._equal_inputs: set[_Match] = set()
-        self._repeats: set[_Match] = set()
+        self._is_equal_input: dict[_Match, bool] = {}
+        self._is_repeat: dict[_Match, bool] = {}
 
     async def has_other_arguments(self, call: Draft, stored: StoredTask) -> bool:
         """Whether a call certainly differs from a task, in its arguments or in those of an input at any depth."""
-        pairs, seen = [(call, stored)], set[_Match]()
-        while pairs := [pair for pair in pairs if _can_compare(*pair)]:
-            matches = set[_Match]()
-            for pair in pairs:
-                if (inputs := _inputs_if_equal(*pair)) is None:
-                    return True
-                matches |= inputs - seen - self._equal_inputs
-            seen |= matches
-            pairs = [pair for pair in await self._pairs_of(matches) if not _share_a_key(*pair)]
-        self._equal_inputs |= seen
-        return False
+        if not _can_compare(call, stored):
+            return False
+        return not await self._all_agree(_inputs_if_equal(call, stored), _compare_input, self._is_equal_input)
 
     async def repeats_dependencies(self, call: Draft, holder: StoredTask, id_of: Mapping[str, str]) -> bool:
         """Whether each dependency of a call is the holder's, or certainly repeats it with all that comes before it.
@@ -50,38 +45,65 @@ class Comparer:
             holder: a stored task with that key.
             id_of: the ids that some drafts have been given, by name.
         """
-        matches, seen = _dependencies_if_enough(call, holder, id_of), set[_Match]()
-        while matches:
-            seen |= (matches := matches - seen - self._repeats)
-            pairs = await self._pairs_of(matches)
-            # A match has no pair if its task is deleted, or if the draft names another stored task.
-            if len(pairs) < len(matches):
-                return False
-            further = [self._matches_before(*pair, id_of) for pair in pairs]
-            if None in further:
-                return False
-            matches = set[_Match]().union(*filter(None, further))
-        if matches is None:
+        rule = partial(_compare_dependency, self._tx, id_of)
+        return await self._all_agree(_pair_dependencies(call, holder, id_of), rule, self._is_repeat)
+
+    async def _all_agree(self, first: set[_Match] | None, rule: _Rule, known: dict[_Match, bool]) -> bool:
+        """Whether a rule finds no difference in some matches, nor in those that they lead to. It adds to `known`."""
+        if first is None:
             return False
-        self._repeats |= seen
+        came_from: dict[_Match, _Match | None] = dict.fromkeys(sorted(first))
+        level = list(came_from)
+        while level := [match for match in level if not known.get(match)]:
+            await checkpoint()
+            stored = await self._tx.get_many([id_ for name, id_ in level if (name, id_) not in known])
+            next_level = []
+            for match in level:
+                name, task_id = match
+                further = None if match in known else rule(self._drafts.get(name), stored.get(task_id))
+                if further is None:
+                    _note_difference(match, came_from, known)
+                    return False
+                new = sorted(one for one in further if one not in came_from)
+                came_from |= dict.fromkeys(new, match)
+                next_level += new
+            level = next_level
+        known |= dict.fromkeys(came_from, True)
         return True
 
-    def _matches_before(self, draft: Draft, task: StoredTask, id_of: Mapping[str, str]) -> set[_Match] | None:
-        """Return what is left to compare if a draft repeats a task that can still succeed, and otherwise None."""
-        is_lost = task.status in REOPENABLE or task.cancel_requested or task.outlasts
-        if is_lost or is_expired(task, self._tx.now):
-            return None
-        if draft.is_input and _share_a_key(draft, task):
-            return set()
-        inputs = _inputs_if_equal(draft, task) if _can_compare(draft, task) else None
-        dependencies = _dependencies_if_enough(draft, task, id_of)
-        return None if inputs is None or dependencies is None else inputs | dependencies
 
-    async def _pairs_of(self, matches: set[_Match]) -> list[_Pair]:
-        """Return the draft and the stored task of each match that has both."""
-        await checkpoint()
-        drafts, stored = self._drafts, await self._tx.get_many(sorted({id_ for _, id_ in matches}))
-        return [(drafts[name], stored[id_]) for name, id_ in matches if name in drafts and id_ in stored]
+def _note_difference(
+    match: _Match | None, came_from: Mapping[_Match, _Match | None], known: dict[_Match, bool]
+) -> None:
+    """Note that a match differs, and with it each match that has led to it."""
+    while match is not None:
+        known[match] = False
+        match = came_from[match]
+
+
+def _compare_input(draft: Draft | None, task: StoredTask | None) -> set[_Match] | None:
+    """A `_Rule` for which two inputs agree unless they certainly differ, because a doubt must not undo a cancel."""
+    if draft is None or task is None or _share_a_key(draft, task) or not _can_compare(draft, task):
+        return set()
+    return _inputs_if_equal(draft, task)
+
+
+def _compare_dependency(
+    tx: Transaction, id_of: Mapping[str, str], draft: Draft | None, task: StoredTask | None
+) -> set[_Match] | None:
+    """A `_Rule` that needs equal calls, and a task that can still succeed, because a doubt must not drop a call."""
+    if draft is None or task is None:
+        return None
+    is_lost = task.status in REOPENABLE or task.cancel_requested or task.outlasts
+    if is_lost or is_expired(task, tx.now):
+        return None
+    # A completed task holds no deduplication key, so the new input runs with its own arguments.
+    holds_key = task.key is not None or not task.status.is_terminal
+    if draft.is_input and holds_key and _share_a_key(draft, task):
+        return set()
+    inputs = _inputs_if_equal(draft, task) if _can_compare(draft, task) else None
+    dependencies = _pair_dependencies(draft, task, id_of)
+    return None if inputs is None or dependencies is None else inputs | dependencies
 
 
 def _can_compare(draft: Draft, task: StoredTask) -> bool:
@@ -106,8 +128,11 @@ def _inputs_if_equal(draft: Draft, task: StoredTask) -> set[_Match] | None:
     return set(zip(names, ids, strict=True)) if is_equal and len(names) == len(ids) else None
 
 
-def _dependencies_if_enough(draft: Draft, task: StoredTask, id_of: Mapping[str, str]) -> set[_Match] | None:
-    """Match the `depends_on` of a draft that a task lacks with the task's others, in order. None if it has too few."""
+def _pair_dependencies(draft: Draft, task: StoredTask, id_of: Mapping[str, str]) -> set[_Match] | None:
+    """Pair each dependency of a draft that a task lacks with one that only the task has, in their order.
+
+    Return None if the task has too few.
+    """
     inputs, has = set(draft.outputs), set(task.depends_on)
     name_of = {id_of.get(one, one): one for one in draft.record.depends_on if one not in inputs}
     lacking = [name for id_, name in name_of.items() if id_ not in has]

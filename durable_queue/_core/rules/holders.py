@@ -142,11 +142,9 @@ class Holders:
         named = set(draft.record.depends_on).difference(draft.outputs)
         if not holders or named.isdisjoint(self._drafts):
             return None
-        for holder in reversed(holders[-MOST_PREDECESSORS:]):
-            is_same_function = holder.type == draft.record.type
-            if is_same_function and await self._comparer.repeats_dependencies(draft, holder, id_of):
-                return holder
-        return None
+        # Only the newest counts. After the chains A, B and A, the first A must not stand for the last.
+        holder = next((one for one in reversed(holders) if one.type == draft.record.type), None)
+        return holder if holder and await self._comparer.repeats_dependencies(draft, holder, id_of) else None
 
     async def _last_holders(
         self, key: str, dependencies: set[str], is_same_work: Callable[[StoredTask], bool]

@@ -3,13 +3,15 @@
 import math
 import sqlite3
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 
 from durable_queue import ManualGate, TaskGraph, task
+from durable_queue._core.rules import comparing
 from durable_queue.testing import advance
 from durable_queue_sqlite import SqliteEnqueuer
-from tests.core.engine.common import HOUR, MINUTE, SECOND, atomic_only, run_all, tries
+from tests.core.engine.common import HOUR, MINUTE, SECOND, atomic_only, memory_only, run_all, tries
 from tests.core.engine.handlers import Failing, Handler
 from tests.core.engine.two_programs import POLL
 from tests.helpers.support import Other, Work
@@ -109,6 +111,48 @@ async def test_a_chain_that_differs_further_up_is_no_double_click(make_queue, by
         ids.append((await queue.enqueue_graph(graph))["deploy"])
 
     assert ids[0] == ids[1] != ids[2]
+
+
+async def test_a_chain_is_no_double_click_on_one_that_a_later_chain_has_followed(queue):
+    """After A, B and A, B must not stay the last that is deployed."""
+    ids = []
+    for n in 1, 2, 1:
+        graph = TaskGraph()
+        graph.add(Other(n), name="build")
+        graph.add(Work(), name="deploy", depends_on=["build"], deduplication_key="site")
+        ids.append((await queue.enqueue_graph(graph))["deploy"])
+
+    assert len(set(ids)) == 3
+
+
+async def test_the_deduplication_key_of_a_completed_input_hides_no_other_arguments(make_queue):
+    queue, ids = make_queue(tasks=[double]), []
+    await queue.start()
+    for n in 1, 1, 2:
+        graph = TaskGraph()
+        graph.add(double.bind(double.bind(n).options(deduplication_key="fetch").output), name="build")
+        graph.add(double.bind(0), name="deploy", depends_on=["build"], deduplication_key="site", delay=HOUR)
+        ids.append((await queue.enqueue_graph(graph))["deploy"])
+        await queue.drain()
+
+    assert ids[0] == ids[1] != ids[2]
+
+
+@memory_only
+async def test_a_difference_at_the_beginning_of_a_long_chain_is_found_once(queue):
+    def chain(n):
+        graph = TaskGraph()
+        graph.add(Other(n), name="0")
+        for link in range(1, 100):
+            graph.add(Work(), name=str(link), depends_on=[str(link - 1)], deduplication_key=str(link))
+        return graph
+
+    first = await queue.enqueue_graph(chain(1))
+    with patch.object(comparing, "_inputs_if_equal", wraps=comparing._inputs_if_equal) as compare:
+        second = await queue.enqueue_graph(chain(2))
+
+    assert set(first.values()).isdisjoint(second.values())
+    assert compare.call_count < 200
 
 
 async def test_a_click_after_the_cancel_of_a_running_link_is_no_double_click(make_queue, note, ran):
