@@ -1479,8 +1479,8 @@ class DurableQueue(QueueBase):
         """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
 
         A completed task also stays while a failed or cancelled task depends on it, because a retry needs it.
-        With `in_order` or `replace`, the first completed task that outdates a failed or cancelled one stays as long as
-        that one does.
+        With `in_order` or `replace`, the first completed task that outdates a failed or cancelled one stays until the
+        outdated task is deleted.
         A child of a task with `in_order` stays while a task below that child is unfinished.
         A failed task with ``in_order=True`` stays while a later such task waits.
 

@@ -4,7 +4,10 @@ A failed or cancelled replacing call is outdated only while a later call with ot
 call that has completed is its *witness*. A purge keeps the witness for as long as the outdated task is stored.
 """
 
-from collections.abc import Iterable
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import AsyncIterator, Iterable
+from operator import attrgetter
 from typing import NamedTuple
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
@@ -12,6 +15,7 @@ from durable_queue._core.rules.transaction import READ_BATCH, Transaction, check
 from durable_queue._core.rules.transitions import REOPENABLE
 from durable_queue._core.storage.ordering import OrderKey, order_key
 from durable_queue._core.util.json_text import Unordered
+from durable_queue._core.util.times import EPOCH
 
 
 def digest_of(task: StoredTask) -> int:
@@ -21,69 +25,64 @@ def digest_of(task: StoredTask) -> int:
 
 class _Call(NamedTuple):
     place: OrderKey
+    id: str
     digest: int
 
 
 class Witnesses:
     """Finds the witnesses for the batches of a purge, which come in the order of the tasks.
 
-    No storage has an index of the keys of ended tasks. So this reads all failed and cancelled tasks, but only once, and
-    only when a batch has a replacing call.
+    No storage has an index of the keys of ended tasks, so this reads all failed and cancelled tasks. A call starts only
+    after the earlier ones of its key have ended. One read is therefore enough for all calls that had completed by then.
     """
 
     def __init__(self) -> None:
-        self._has_read = False
-        # The failed and cancelled replacing calls, by their key and their id.
-        self._calls: dict[str | None, dict[str, _Call]] = {}
-        self._key_of: dict[str, str | None] = {}
-        self._witness_of: dict[str, str] = {}
+        self._read_at = EPOCH
+        # By key and in order, the failed and cancelled replacing calls that have no witness yet.
+        self._open: dict[str | None, list[_Call]] = {}
+        self._outdated_by: dict[str, list[str]] = {}
 
     async def among(self, tx: Transaction, tasks: Iterable[StoredTask]) -> dict[str, str]:
         """Return, by the id of each witness among some tasks, the id of a task that it outdates."""
         newer = [task for task in tasks if task.is_replacing and task.status is TaskStatus.COMPLETED]
-        if newer and not self._has_read:
+        if any(task.updated_at >= self._read_at for task in newer):
             await self._read(tx)
         found = {}
         for task in newer:
-            place, digest = order_key(task), digest_of(task)
-            for id_, call in self._calls.get(task.deduplication_key, {}).items():
-                is_outdated = call.place < place and call.digest != digest
-                if is_outdated and self._witness_of.setdefault(id_, task.id) == task.id:
-                    found[task.id] = id_
+            # Some may have been deleted since the read.
+            outdated = await tx.get_many(self._assign_to(task))
+            if one := next((one for one in outdated.values() if one.status in REOPENABLE), None):
+                found[task.id] = one.id
         return found
 
-    def observe(self, tx: Transaction) -> None:
-        """Take note of a stored transaction, so that later purges need not read everything again."""
-        if not self._has_read:
-            return
-        for task_id, task in tx.records.items():
-            if task is not None and task.status in REOPENABLE:
-                self._add(task)
-            elif task_id in self._key_of:
-                self._remove(task_id)
+    def _assign_to(self, task: StoredTask) -> list[str]:
+        """Make a task the witness of the open calls that it outdates; return the ids of all whose witness it is."""
+        if calls := self._open.get(task.deduplication_key):
+            end, digest = bisect_left(calls, order_key(task), key=attrgetter("place")), digest_of(task)
+            if ids := [call.id for call in calls[:end] if call.digest != digest]:
+                self._outdated_by.setdefault(task.id, []).extend(ids)
+                # Without the key to its arguments, it may be an equal call, and so the later ones have to stay too.
+                if not task.is_encrypted:
+                    calls[:end] = [call for call in calls[:end] if call.digest == digest]
+        return self._outdated_by.get(task.id, [])
 
     async def _read(self, tx: Transaction) -> None:
-        # A read that has failed may have left some.
-        self._calls, self._key_of = {}, {}
-        for status in REOPENABLE:
-            after = None
-            while True:
-                page = await tx.page(status, READ_BATCH, after)
-                for task in page.tasks:
-                    self._add(task)
-                if (after := page.last) is None:
-                    break
-                await checkpoint()
-        self._has_read = True
+        outdated_by = {id_: self._outdated_by[id_] for id_ in await tx.get_many(self._outdated_by)}
+        has_witness = {id_ for ids in outdated_by.values() for id_ in ids}
+        by_key = defaultdict(list)
+        async for task in _failed_and_cancelled(tx):
+            if task.is_replacing and task.id not in has_witness:
+                by_key[task.deduplication_key].append(_Call(order_key(task), task.id, digest_of(task)))
+        self._open = {key: sorted(calls) for key, calls in by_key.items()}
+        self._outdated_by = outdated_by
+        self._read_at = tx.now
 
-    def _add(self, task: StoredTask) -> None:
-        if task.is_replacing:
-            key = self._key_of[task.id] = task.deduplication_key
-            self._calls.setdefault(key, {})[task.id] = _Call(order_key(task), digest_of(task))
 
-    def _remove(self, task_id: str) -> None:
-        key = self._key_of.pop(task_id)
-        self._witness_of.pop(task_id, None)
-        del self._calls[key][task_id]
-        if not self._calls[key]:
-            del self._calls[key]
+async def _failed_and_cancelled(tx: Transaction) -> AsyncIterator[StoredTask]:
+    for status in REOPENABLE:
+        page = await tx.page(status, READ_BATCH, None)
+        while page.last is not None:
+            for task in page.tasks:
+                yield task
+            await checkpoint()
+            page = await tx.page(status, READ_BATCH, page.last)

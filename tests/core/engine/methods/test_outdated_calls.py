@@ -8,6 +8,7 @@ import pytest
 from durable_queue import DeadReason, Save, TaskContext, TaskFailure, TaskStateError, TaskStatus, task
 from durable_queue._core.rules import deleting, retention
 from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.witnesses import Witnesses
 from durable_queue._operator.change import Change
 from durable_queue._operator.changing import change_many
 from durable_queue._operator.selection import Selection
@@ -357,6 +358,27 @@ async def test_an_outdated_task_stays_outdated_when_old_tasks_are_deleted(
     await queue.purge(statuses={status})
     await delete_old_tasks(queue, clock)
     assert await queue.get_tasks() == []
+
+
+@atomic_only
+async def test_a_purge_keeps_the_call_that_outdates_a_task_which_has_failed_meanwhile(notes, storage, clock):
+    witnesses = Witnesses()
+
+    async def deleted_by_a_batch():
+        clock.advance(1)
+        tx = Transaction(storage, clock.now())
+        await deleting.purge_batch(tx, TaskStatus.COMPLETED, witnesses, not_after=None, after=None)
+        return list(tx.records)
+
+    notes.is_online = True
+    other = await notes.save("other", deduplication_key="other note")
+    assert await deleted_by_a_batch() == [other]
+    notes.is_online = False
+    await notes.save("old")
+    notes.is_online = True
+    await notes.save("new")
+
+    assert await deleted_by_a_batch() == [other]
 
 
 @atomic_only
