@@ -25,7 +25,7 @@ from durable_queue._api.threads.completions import each_of
 from durable_queue._api.threads.events import BlockingSubscription
 from durable_queue._api.threads.exiting import close_unclosed, end_if_idle, unclosed, warn_if_wait_lasts
 from durable_queue._api.threads.inline import Deadline, Fallback, InlineCalls
-from durable_queue._api.threads.loop_thread import LoopThread
+from durable_queue._api.threads.loop_thread import LoopThread, MainThread
 from durable_queue._core.clock import QueueClock, SystemQueueClock
 from durable_queue._core.engine.handlers.context import TaskContext
 from durable_queue._core.engine.methods.register import handler_decorator
@@ -158,6 +158,8 @@ class BlockingQueue:
         # take the same task over, and lose its queue too.
         engine = engine_of(self.asynchronous)
         engine.status.set_survives_exits(survives=engine.options.standby)
+        self._main_thread = MainThread()
+        engine.ask_main_thread = self._main_thread.ask
         if self._storage is not storage:
             engine.reminder.enable()
         self._variables = contextvars.copy_context()
@@ -618,7 +620,7 @@ class BlockingQueue:
             thread = self._thread
             self._is_shared = thread is not None
             if thread is None:
-                thread = LoopThread(self._storage, self._inline_calls())
+                thread = LoopThread(self._storage, self._main_thread, self._inline_calls())
                 unclosed[thread] = self.asynchronous
                 # Set before it is opened: if this caller is interrupted, the next one continues with the same thread.
                 self._thread = thread

@@ -215,7 +215,9 @@ class _Stopping:
         self._stopping: asyncio.Task[None] | None = None
 
     def _notice_signal(self) -> None:
-        if consumer := engine_of(self._queue).consumer_if_made:
+        # The program may have started the queue again, and no further stop would follow.
+        has_stopped = self._stopping is not None and self._stopping.done()
+        if not has_stopped and (consumer := engine_of(self._queue).consumer_if_made):
             consumer.interruptions.notice_signal(is_ctrl_c=signal.SIGINT in self._receiver.signals)
 
     @property

@@ -11,6 +11,7 @@ from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import timedelta
 from functools import partial
+from queue import Empty, SimpleQueue
 from typing import Any
 
 from durable_queue._api.threads.executor import outlive_main_thread
@@ -46,11 +47,29 @@ def _new_loop() -> asyncio.AbstractEventLoop:
             signal.set_wakeup_fd(-1)
 
 
+class MainThread:
+    """Lets the loop make sure that the main thread has handled its signals, while that thread waits for a call.
+
+    Attributes:
+        reply: the reply for which the main thread waits, or None.
+    """
+
+    reply: _Reply | None = None
+
+    async def ask(self) -> None:
+        """Wake the main thread, and wait until it has run. Python then calls the pending signal handlers first."""
+        if (reply := self.reply) is not None and not reply.is_set:
+            answer = asyncio.Event()
+            reply.have_caller_run(partial(asyncio.get_running_loop().call_soon_threadsafe, answer.set))
+            await answer.wait()
+
+
 class LoopThread:
     """Runs an event loop in a daemon thread, and keeps a storage open in it until the loop ends.
 
     Args:
         storage: not open yet.
+        main_thread: is told when that thread waits for a call.
         inline: lets the storage block the loop; None if it never may.
 
     Attributes:
@@ -58,11 +77,14 @@ class LoopThread:
         is_open: whether the storage was opened; stays true after the end.
     """
 
-    def __init__(self, storage: QueueStorage, inline: InlineCalls | None = None) -> None:
+    def __init__(
+        self, storage: QueueStorage, main_thread: MainThread, inline: InlineCalls | None = None
+    ) -> None:
         separate_greenlets(starts_loop_thread=True)
         self.process = Process.current
         self.is_open = False
         self._storage = storage
+        self._main_thread = main_thread
         self._inline = inline
         self._loop = _new_loop()
         outlive_main_thread(self._loop)
@@ -129,7 +151,12 @@ class LoopThread:
                 "await the same method of `queue.asynchronous`, or make the handler a plain function"
             )
         reply = _Reply()
+        is_main = threading.current_thread() is threading.main_thread()
+        # A signal handler may make a call while the main thread waits for another.
+        outer = self._main_thread.reply
         try:
+            if is_main:
+                self._main_thread.reply = reply
             self._pending.add(reply)
             if not self._post(self._begin, function, is_async, reply):
                 raise self._closed_error()
@@ -141,11 +168,13 @@ class LoopThread:
                     seconds = STALL
             return reply.wait()
         finally:
+            if is_main:
+                self._main_thread.reply = outer
             if not reply.is_set:
                 self._post(reply.cancel)
             self._pending.discard(reply)
             # Breaks the cycle from an exception through this frame to itself.
-            del reply
+            del reply, outer
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Return the result of a coroutine of the application; see `call`."""
@@ -296,15 +325,19 @@ class _Reply:
     task: asyncio.Task[None] | None = None
 
     def __init__(self) -> None:
-        self._unset = threading.Lock()
-        self._unset.acquire()
+        # The functions that the caller is to run while it waits, and last of all None.
+        self._wakes = SimpleQueue[Callable[[], object] | None]()
 
     def set(self, value: object = None, *, error: BaseException | None = None) -> None:
         """Wake the caller with a result or an exception; only the first counts."""
         if not self.is_set:
             self._value, self._error = value, error
             self.is_set = True
-            self._unset.release()
+            self._wakes.put(None)
+
+    def have_caller_run(self, function: Callable[[], object]) -> None:
+        """Have the waiting caller run a function, before the reply is set."""
+        self._wakes.put(function)
 
     def cancel(self) -> None:
         """Cancel the task of the call, if it has one."""
@@ -314,22 +347,33 @@ class _Reply:
     def is_set_within(self, seconds: float) -> bool:
         """Block until the reply is set, or for some seconds, and return whether it is."""
         while not self.is_set and seconds > 0:
-            self._unset.acquire(timeout=min(seconds, _WAKE_SECONDS))
+            self._sleep(min(seconds, _WAKE_SECONDS))
             seconds -= _WAKE_SECONDS
         return self.is_set
 
     def wait(self) -> Any:
         """Block until the reply is set, then return its result or raise its exception."""
+        self._sleep(_WAKE_SECONDS)
         while not self.is_set:
-            if self._unset.acquire(timeout=_WAKE_SECONDS):
-                # A signal handler and the code that it interrupted may both wait for the opening.
-                self._unset.release()
+            self._sleep(_WAKE_SECONDS)
         if self._error is None:
             return self._value
         try:
             raise self._error
         finally:
             del self  # the cycle, as in `LoopThread.call`
+
+    def _sleep(self, seconds: float) -> None:
+        """Block until the reply is set, or until nothing has happened for some seconds."""
+        try:
+            while function := self._wakes.get(timeout=seconds):
+                # The loop may have been closed.
+                with suppress(RuntimeError):
+                    function()
+        except Empty:
+            return
+        # A signal handler and the code that it interrupted may both wait for the opening.
+        self._wakes.put(None)
 
 
 class _FutureReply(_Reply):

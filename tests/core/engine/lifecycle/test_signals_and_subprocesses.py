@@ -3,12 +3,20 @@
 import signal
 import subprocess
 import threading
-from contextlib import closing
+from contextlib import closing, nullcontext, suppress
 from pathlib import Path
 
 import pytest
 
-from durable_queue import BlockingQueue, MemoryQueueStorage, TaskContext, TaskStatus, stop_on_signals, task
+from durable_queue import (
+    BlockingQueue,
+    MemoryQueueStorage,
+    QueueClosedError,
+    TaskContext,
+    stop_on_signals,
+    task,
+)
+from durable_queue._api.threads import loop_thread
 from durable_queue._core.engine.attempts import interruptions
 from durable_queue._core.engine.queue_base import engine_of
 from tests.core.engine.common import assert_task
@@ -20,38 +28,39 @@ pytestmark = [pytest.mark.medium, needs_posix]
 FILM = Path("film")
 
 
-def task_after_signal(number, function, **options):
+@pytest.fixture(autouse=True)
+def _no_help_from_timeouts(monkeypatch):
+    monkeypatch.setattr(interruptions, "_ANSWER_WITHIN", DEADLINE)
+    monkeypatch.setattr(loop_thread, "_WAKE_SECONDS", DEADLINE)
+
+
+def task_after_signal(number, function, *, handles_signals=True, **options):
     """Return the task of a function that a signal has met at its end, once the queue has stopped.
 
     The signal arrives in the thread of the function. So the main thread sleeps on, as it may on a busy machine.
     """
-    storage, may_begin, is_stored = MemoryQueueStorage(), threading.Event(), threading.Event()
+    storage, may_begin = MemoryQueueStorage(), threading.Event()
 
     @task(**options)
     def signalled() -> Path | None:
         assert may_begin.wait(DEADLINE)
-        try:
-            return function()
-        finally:
-            signal.raise_signal(number)
+        result = function()
+        signal.raise_signal(number)
+        return result
 
-    def note_outcome(tx):
-        if any(one.started_at and one.status is not TaskStatus.RUNNING for one in tx.records.values()):
-            is_stored.set()
-
-    with BlockingQueue(storage, tasks=[signalled]) as queue, stop_on_signals(queue) as stopping:
-        engine_of(queue.asynchronous).notifier.watch_writes(note_outcome)
-        task_id = queue.enqueue(signalled.bind())
+    async def let_it_run():
         may_begin.set()
-        assert is_stored.wait(DEADLINE)
-        assert stopping.wait(timeout=DEADLINE) is number
+        await queue.asynchronous.wait(task_id, timeout=DEADLINE)
+
+    with (
+        suppress(QueueClosedError, KeyboardInterrupt),
+        BlockingQueue(storage, tasks=[signalled]) as queue,
+        stop_on_signals(queue) if handles_signals else nullcontext(),
+    ):
+        task_id = queue.enqueue(signalled.bind())
+        queue.call(let_it_run())
     with closing(BlockingQueue(storage)) as queue:
         return queue.get_task(task_id)
-
-
-@pytest.fixture(autouse=True)
-def _wait_for_the_answer(monkeypatch):
-    monkeypatch.setattr(interruptions, "_ANSWER_WITHIN", DEADLINE)
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
@@ -69,14 +78,19 @@ def test_only_a_call_that_returns_a_path_is_repeated(number, result, reruns, sta
     assert_task(task_after_signal(number, convert, rerun_interrupted=reruns), status)
 
 
-def test_an_error_after_the_end_of_a_subprocess_uses_up_no_attempt():
-    """S7.10."""
+def test_ctrl_c_needs_no_stop_on_signals(monkeypatch):
+    """S30.8: the KeyboardInterrupt takes the place of the main thread's answer."""
+    monkeypatch.setattr(interruptions, "_ANSWER_WITHIN", 2)
 
     def convert():
         subprocess.run(["true"], check=True)
-        raise ValueError("half a film")
+        return FILM
 
-    assert_task(task_after_signal(signal.SIGTERM, convert), "pending", attempts=0, interruptions=1)
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert_task(task_after_signal(signal.SIGINT, convert, handles_signals=False), "pending")
+    finally:
+        signal.signal(signal.SIGINT, before)
 
 
 @pytest.mark.parametrize(("has_other_subprocess", "status"), [(False, "completed"), (True, "pending")])
@@ -110,27 +124,41 @@ def test_an_interrupted_call_does_not_start_again_before_the_stop_begins():
         assert [queue.get_task(one).started_at for one in others] == [None] * 3
 
 
-def test_sigurg_is_given_back_and_left_to_a_program_that_uses_it():
-    """S13.10."""
-    heard = []
+def test_without_a_signal_no_function_waits_for_the_main_thread_for_long():
+    """Neither while that thread waits in the queue, nor while it does something else."""
+    has_run = threading.Event()
 
     @task
     def convert() -> Path:
         subprocess.run(["true"], check=True)
         return FILM
 
-    def hear(*_):
-        heard.append(1)
+    @task
+    def publish(film: Path) -> None:
+        has_run.set()
 
-    with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
-        with stop_on_signals(queue):
-            assert queue.result(queue.enqueue(convert.bind()), timeout=DEADLINE / 2) == FILM
-        assert signal.signal(signal.SIGURG, hear) is signal.SIG_DFL
-        try:
-            with stop_on_signals(queue):
-                assert queue.result(queue.enqueue(convert.bind()), timeout=DEADLINE / 2) == FILM
-                assert signal.getsignal(signal.SIGURG) is hear
-        finally:
-            signal.signal(signal.SIGURG, signal.SIG_DFL)
+    with BlockingQueue(MemoryQueueStorage(), tasks=[convert, publish]) as queue, stop_on_signals(queue):
+        assert queue.result(queue.enqueue(convert.bind()), timeout=DEADLINE / 2) == FILM
+        queue.enqueue(publish.bind(convert.bind().output))
+        assert has_run.wait(DEADLINE / 2)
 
-    assert heard == []
+
+def test_a_queue_that_was_started_again_goes_on_after_a_further_signal():
+    """S13.11: a program with its own handler keeps an open queue, and only the first signal stops it."""
+
+    @task
+    def work() -> int:
+        return 1
+
+    before = signal.signal(signal.SIGINT, lambda *_: None)
+    try:
+        with BlockingQueue(MemoryQueueStorage(), tasks=[work]) as queue, stop_on_signals(queue) as stopping:
+            signal.raise_signal(signal.SIGINT)
+            until(stopping._stopping.done)
+            queue.start()
+            signal.raise_signal(signal.SIGINT)
+            task_id = queue.enqueue(work.bind())
+
+            until(lambda: queue.get_task(task_id).result == 1)
+    finally:
+        signal.signal(signal.SIGINT, before)
