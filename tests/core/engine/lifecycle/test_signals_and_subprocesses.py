@@ -5,6 +5,7 @@ import subprocess
 import threading
 from contextlib import closing, nullcontext, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,6 +29,10 @@ pytestmark = [pytest.mark.medium, needs_posix]
 FILM = Path("film")
 
 
+@task
+def upload(film: Path | int) -> None: ...
+
+
 @pytest.fixture(autouse=True)
 def _no_help_from_timeouts(monkeypatch):
     monkeypatch.setattr(interruptions, "_ANSWER_WITHIN", DEADLINE)
@@ -42,7 +47,7 @@ def task_after_signal(number, function, *, handles_signals=True, **options):
     storage, may_begin = MemoryQueueStorage(), threading.Event()
 
     @task(**options)
-    def signalled() -> Path | None:
+    def signalled() -> Any:
         assert may_begin.wait(DEADLINE)
         result = function()
         signal.raise_signal(number)
@@ -54,7 +59,7 @@ def task_after_signal(number, function, *, handles_signals=True, **options):
 
     with (
         suppress(QueueClosedError, KeyboardInterrupt),
-        BlockingQueue(storage, tasks=[signalled]) as queue,
+        BlockingQueue(storage, tasks=[signalled, upload]) as queue,
         stop_on_signals(queue) if handles_signals else nullcontext(),
     ):
         task_id = queue.enqueue(signalled.bind())
@@ -76,6 +81,66 @@ def test_only_a_call_that_returns_a_path_is_repeated(number, result, reruns, sta
         return result
 
     assert_task(task_after_signal(number, convert, rerun_interrupted=reruns), status)
+
+
+@pytest.mark.parametrize("spawns", [False, True])
+@pytest.mark.parametrize(("argument", "is_repeated"), [(FILM, True), (1, False)])
+def test_a_path_that_is_passed_to_another_task_counts_too(spawns, argument, is_repeated):
+    """S30.8."""
+
+    def convert():
+        subprocess.run(["true"], check=True)
+        if not spawns:
+            return upload.bind(argument).output
+        TaskContext.current().spawn(upload.bind(argument))
+        return None
+
+    assert (task_after_signal(signal.SIGTERM, convert).status == "pending") is is_repeated
+
+
+@pytest.mark.parametrize(("result", "runs"), [(FILM, 2), ("sent", 1)])
+def test_a_step_that_returns_a_path_is_not_stored(result, runs):
+    """S30.8: the next attempt would take half a file from it."""
+    calls = []
+
+    def convert():
+        calls.append(subprocess.run(["true"], check=True))
+        if len(calls) == 1:
+            engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=False)
+        return result
+
+    @task
+    def publish() -> None:
+        context = TaskContext.current()
+        context.call(context.step("convert", convert))
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[publish]) as queue:
+        task_id = queue.enqueue(publish.bind())
+        until(lambda: calls)
+        queue.stop()
+        queue.start()
+
+        assert_task(queue.wait(task_id, timeout=DEADLINE), "completed", attempts=1)
+    assert len(calls) == runs
+
+
+def test_a_signal_counts_for_a_running_call_although_the_program_goes_on():
+    """S30.8: as when the loop over `run_each` catches the KeyboardInterrupt."""
+    calls = []
+
+    @task
+    def convert() -> Path:
+        calls.append(subprocess.run(["true"], check=True))
+        if len(calls) == 1:
+            interruptions = engine_of(queue.asynchronous).consumer.interruptions
+            interruptions.notice_signal(is_ctrl_c=True)
+            interruptions.forget_signal()
+        return FILM
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[convert]) as queue:
+        queue.result(queue.enqueue(convert.bind()), timeout=DEADLINE)
+
+    assert len(calls) == 2
 
 
 def test_ctrl_c_needs_no_stop_on_signals(monkeypatch):
