@@ -215,7 +215,7 @@ class _Stopping:
         self._stopping: asyncio.Task[None] | None = None
 
     def _notice_signal(self) -> None:
-        # The program may have started the queue again, and no further stop would follow.
+        # A queue that was started again gets no further stop, so noting the signal would end its claims for good.
         has_stopped = self._stopping is not None and self._stopping.done()
         if not has_stopped and (consumer := engine_of(self._queue).consumer_if_made):
             consumer.interruptions.notice_signal(is_ctrl_c=signal.SIGINT in self._receiver.signals)

@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import logging
+import queue
 import signal
 import sys
 import threading
@@ -11,7 +12,6 @@ from concurrent.futures import CancelledError, Future
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import timedelta
 from functools import partial
-from queue import Empty, SimpleQueue
 from typing import Any
 
 from durable_queue._api.threads.executor import outlive_main_thread
@@ -326,7 +326,8 @@ class _Reply:
 
     def __init__(self) -> None:
         # The functions that the caller is to run while it waits, and last of all None.
-        self._wakes = SimpleQueue[Callable[[], object] | None]()
+        # The class is looked up now, because gevent may replace it after our import.
+        self._wakes: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
 
     def set(self, value: object = None, *, error: BaseException | None = None) -> None:
         """Wake the caller with a result or an exception; only the first counts."""
@@ -353,6 +354,7 @@ class _Reply:
 
     def wait(self) -> Any:
         """Block until the reply is set, then return its result or raise its exception."""
+        # Also if the reply is set already, because a function may have been queued before that.
         self._sleep(_WAKE_SECONDS)
         while not self.is_set:
             self._sleep(_WAKE_SECONDS)
@@ -370,7 +372,7 @@ class _Reply:
                 # The loop may have been closed.
                 with suppress(RuntimeError):
                     function()
-        except Empty:
+        except queue.Empty:
             return
         # A signal handler and the code that it interrupted may both wait for the opening.
         self._wakes.put(None)

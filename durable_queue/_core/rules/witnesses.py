@@ -61,7 +61,7 @@ class Witnesses:
             end, digest = bisect_left(calls, order_key(task), key=attrgetter("place")), digest_of(task)
             if ids := [call.id for call in calls[:end] if call.digest != digest]:
                 self._outdated_by.setdefault(task.id, []).extend(ids)
-                # Without the key to its arguments, it may be an equal call, and so the later ones have to stay too.
+                # Encrypted arguments cannot be compared, so the later calls have to stay too.
                 if not task.is_encrypted:
                     calls[:end] = [call for call in calls[:end] if call.digest == digest]
         return self._outdated_by.get(task.id, [])

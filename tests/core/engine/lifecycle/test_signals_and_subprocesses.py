@@ -98,21 +98,29 @@ def test_a_path_that_is_passed_to_another_task_counts_too(spawns, argument, is_r
     assert (task_after_signal(signal.SIGTERM, convert).status == "pending") is is_repeated
 
 
-@pytest.mark.parametrize(("result", "runs"), [(FILM, 2), ("sent", 1)])
-def test_a_step_that_returns_a_path_is_not_stored(result, runs):
-    """S30.8: the next attempt would take half a file from it."""
+@pytest.mark.parametrize("catches", [False, True])
+@pytest.mark.parametrize(
+    ("result", "signal_comes", "runs"), [(FILM, "during", 2), (FILM, "before", 1), ("sent", "during", 1)]
+)
+def test_a_step_that_returns_a_path_is_not_stored(result, signal_comes, runs, catches):
+    """S30.8: the next attempt would take half a file from it. An earlier signal cannot have ended its subprocess."""
     calls = []
 
-    def convert():
-        calls.append(subprocess.run(["true"], check=True))
-        if len(calls) == 1:
+    def signal_once(when):
+        if when == signal_comes and not calls:
             engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=False)
+
+    def convert():
+        signal_once("during")
+        calls.append(subprocess.run(["true"], check=True))
         return result
 
     @task
     def publish() -> None:
         context = TaskContext.current()
-        context.call(context.step("convert", convert))
+        signal_once("before")
+        with suppress(Exception) if catches else nullcontext():
+            context.call(context.step("convert", convert))
 
     with BlockingQueue(MemoryQueueStorage(), tasks=[publish]) as queue:
         task_id = queue.enqueue(publish.bind())
@@ -120,7 +128,7 @@ def test_a_step_that_returns_a_path_is_not_stored(result, runs):
         queue.stop()
         queue.start()
 
-        assert_task(queue.wait(task_id, timeout=DEADLINE), "completed", attempts=1)
+        assert_task(queue.wait(task_id, timeout=DEADLINE), "completed", attempts=1, interruptions=0)
     assert len(calls) == runs
 
 

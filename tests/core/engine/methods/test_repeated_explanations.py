@@ -88,6 +88,8 @@ async def test_the_answer_follows_a_new_call_its_cancel_its_retry_and_its_deleti
     await queue.wait(await queue.retry(new))
     assert await newer_than(notes, old) == new
     await queue.purge(statuses=["completed"])
+    assert await newer_than(notes, old) == new
+    await queue.delete(new)
     assert await newer_than(notes, old) is None
 
 
