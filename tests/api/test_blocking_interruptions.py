@@ -303,7 +303,7 @@ def test_a_signal_handler_that_raises_while_the_storage_is_opened(make_queue, fi
 
     class Slow(SqliteQueueStorage):
         async def __aenter__(self):
-            while sys._current_frames()[threading.main_thread().ident].f_back.f_code.co_name != "open":  # noqa: ASYNC110
+            while sys._current_frames()[threading.main_thread().ident].f_code.co_name != "_sleep":  # noqa: ASYNC110
                 await asyncio.sleep(0)
             interrupt()
             was_raised.wait()
