@@ -7,6 +7,7 @@ from typing import Any
 from durable_queue import StoredTask, TaskStatus
 from tests.generated.model.keys.step import (
     Enqueued,
+    Purged,
     Replaced,
     Retried,
     Step,
@@ -49,6 +50,8 @@ def judge(step: Step) -> None:
                 _reopens_what_is_current(step, act)
             if act.with_dependents:
                 _takes_the_dependents_along(step, act)
+        elif isinstance(act, Purged):
+            _leaves_outdated_calls_outdated(step)
 
 
 def _joins_behind_a_holder(step: Step, task: StoredTask) -> None:
@@ -278,6 +281,19 @@ def _takes_the_dependents_along(step: Step, act: Retried) -> None:
         if open_ and open_ <= chosen and task.id not in excused:
             lacks_key = step.holders(task.deduplication_key, step.after)
             assert lacks_key or not has_failed(step.after.get(task.id)), f"{task.id} is not taken along"
+
+
+def _leaves_outdated_calls_outdated(step: Step) -> None:
+    """S6.4: of the completed calls that came after a failed or cancelled one, a purge keeps at least one."""
+    calls = [task for task in step.before.values() if task.is_replacing]
+    for place, call in enumerate(calls, 1):
+        newer = {
+            later.id
+            for later in calls[place:]
+            if later.deduplication_key == call.deduplication_key and later.status is TaskStatus.COMPLETED
+        }
+        if newer and has_failed(step.after.get(call.id)):
+            assert newer & step.after.keys(), f"a purge has made {call.id} current again"
 
 
 def _outdated_calls(step: Step, counts: Callable[[StoredTask], bool]) -> list[StoredTask]:

@@ -37,7 +37,11 @@ class Retried(NamedTuple):
     with_dependents: bool = False
 
 
-Act = Enqueued | Replaced | Retried
+class Purged:
+    """A call of `purge`."""
+
+
+Act = Enqueued | Replaced | Retried | Purged
 
 
 @attrs.frozen(kw_only=True)
