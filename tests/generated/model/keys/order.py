@@ -151,6 +151,9 @@ def _keeps_its_key_while_its_tree_works(step: Step, task: StoredTask) -> None:
         left = [
             one.id for one in below(step.after, [task]).values() if is_active(one) and one.id not in came_back
         ]
+        if any(step.after[id_].cancel_requested for id_ in step.ids_of("TaskCompleted") & step.after.keys()):
+            # S6.17: the tree is cancelled instead, and the next holder waits for the handlers that are stopping.
+            left = [id_ for id_ in left if not step.after[id_].cancel_requested]
         assert not left, f"{task.id} has freed its key while {left} is active"
 
 
