@@ -106,3 +106,43 @@ async def test_a_write_that_an_adapter_repeats_does_not_conflict_with_its_own_fr
         assert await outbox.sent() == "ab"
 
     assert [event.task_id for event in events if isinstance(event, TaskStarted)] == ids
+
+
+@atomic_only
+async def test_a_change_that_is_stored_behind_a_key_which_was_taken_over_does_not_wait_for_it(
+    idle_outbox, storage
+):
+    """S22.6, S32.2: the call that has the id now comes later, and waits for that change."""
+    outbox, flaky = idle_outbox, FlakyStorage(storage)
+    outbox.queue, client = outbox.make_queue(storage=flaky), outbox.make_queue(storage=flaky)
+    first, write = await outbox.add("a", key="k"), flaky.gate("apply")
+    adding = asyncio.ensure_future(
+        client.enqueue(outbox.send.bind("b"), group="item", in_order="skip_failed")
+    )
+    await write.reached()
+    await outbox.queue.cancel(first)
+    blocker = await outbox.add("never", delay=HOUR)
+    await outbox.add("c", key="k")
+
+    write.release()
+    await adding
+    await outbox.queue.start()
+    await outbox.queue.cancel(blocker)
+
+    assert await outbox.sent() == "bc"
+
+
+@atomic_only
+@pytest.mark.parametrize("old", ["skip_failed", False])
+@pytest.mark.parametrize("new", ["skip_failed", False])
+async def test_a_cancel_and_the_takeover_of_its_key_may_share_a_write(outbox, old, new):
+    """S22.6: the old and the new task have one id, but each has its own place, or none."""
+    blocker = await outbox.add("never", delay=HOUR)
+    first = await outbox.add("a", key="k", in_order=old, delay=HOUR)
+
+    await asyncio.gather(
+        outbox.queue.cancel_group("item"), outbox.add("b", key="k", in_order=new), outbox.add("c")
+    )
+
+    assert await outbox.sent() == "bc"
+    assert await statuses(outbox.queue, [blocker, first]) == ["cancelled", "completed"]
