@@ -189,3 +189,40 @@ async def test_a_cleanup_starts_if_its_other_dependency_completes_in_the_same_wr
 
     await queue.drain()
     assert (await queue.get_task(cleanup)).status == "completed"
+
+
+@memory_only
+@pytest.mark.parametrize("crashes", [False, True])
+async def test_a_sibling_whose_outcome_shares_the_write_is_cancelled_with_the_tree(
+    make_queue, storage, crashes
+):
+    """S6.17: its retry would run beside the next holder of the key."""
+    began, released, effects = [], asyncio.Event(), MemoryEffects(storage)
+
+    @task(retries=1, retry_delay=HOUR)
+    async def part(n: int) -> None:
+        began.append(TaskContext.current().task_id)
+        if n == 1 and crashes:
+            effects.done(TaskContext.current(), None)
+        await released.wait()
+        if n == 2:
+            raise OSError
+
+    @task
+    async def whole() -> list[None]:
+        return [part.bind(n).output for n in range(3)]
+
+    queue = make_queue(tasks=[part, whole], max_concurrent_tasks=3)
+    parent = await queue.enqueue(whole.bind(), deduplication_key="k")
+    await queue.start()
+    await eventually(lambda: len(began) == 3)
+    await queue.cancel(began[1], force=False)
+
+    if crashes:
+        await crash(queue)
+        queue = make_queue(tasks=[part, whole], max_concurrent_tasks=3)
+        await queue.start()
+    released.set()
+
+    await queue.drain()
+    assert await statuses(queue, [parent, *began[1:3]]) == ["failed", "completed", "cancelled"]
