@@ -146,3 +146,36 @@ async def test_a_cancel_and_the_takeover_of_its_key_may_share_a_write(outbox, ol
 
     assert await outbox.sent() == "bc"
     assert await statuses(outbox.queue, [blocker, first]) == ["cancelled", "completed"]
+
+
+@atomic_only
+@pytest.mark.parametrize("has_other_member", [False, True])
+async def test_a_change_that_waits_for_a_dependency_does_not_wait_for_the_call_that_took_over_a_key(
+    outbox, has_other_member
+):
+    """S22.6, S32.3: it came right after the cancelled task, and that call now waits for it."""
+    dependency = await outbox.add("x", group="other", delay=HOUR)
+    first = await outbox.add("a", key="k", delay=HOUR)
+    await outbox.add("b", depends_on=[dependency])
+    if has_other_member:
+        await outbox.add("never", in_order=False, delay=HOUR)
+    await outbox.queue.cancel(first)
+
+    await outbox.add("c", key="k")
+    await outbox.queue.reschedule(dependency, delay=0)
+
+    assert await outbox.sent() == "xbc"
+
+
+@atomic_only
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_change_does_not_wait_for_a_member_that_leaves_the_group_in_the_same_write(
+    outbox, is_deleted
+):
+    """S32.2."""
+    queue, first = outbox.queue, await outbox.add("a", key=None if is_deleted else "k", delay=HOUR)
+    leaving = queue.delete(first) if is_deleted else outbox.add("b", key="k", group="other", delay=HOUR)
+
+    await asyncio.gather(queue.cancel(first), leaving, outbox.add("c"))
+
+    assert await outbox.sent() == "c"
