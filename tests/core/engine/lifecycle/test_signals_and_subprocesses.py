@@ -100,10 +100,10 @@ def test_a_path_that_is_passed_to_another_task_counts_too(spawns, argument, is_r
 
 @pytest.mark.parametrize("catches", [False, True])
 @pytest.mark.parametrize(
-    ("result", "signal_comes", "runs"), [(FILM, "during", 2), (FILM, "before", 1), ("sent", "during", 1)]
+    ("result", "signal_comes", "runs"), [(FILM, "during", 2), (FILM, "before", 2), ("sent", "during", 1)]
 )
 def test_a_step_that_returns_a_path_is_not_stored(result, signal_comes, runs, catches):
-    """S30.8: the next attempt would take half a file from it. An earlier signal cannot have ended its subprocess."""
+    """S30.8: the next attempt would take half a file from it. A second signal may follow an earlier one."""
     calls = []
 
     def signal_once(when):
@@ -130,6 +130,34 @@ def test_a_step_that_returns_a_path_is_not_stored(result, signal_comes, runs, ca
 
         assert_task(queue.wait(task_id, timeout=DEADLINE), "completed", attempts=1, interruptions=0)
     assert len(calls) == runs
+
+
+def test_a_step_that_catches_the_error_of_a_spoiled_step_is_not_stored():
+    """S30.8."""
+    calls = []
+
+    def convert():
+        calls.append(subprocess.run(["true"], check=True))
+        if len(calls) == 1:
+            engine_of(queue.asynchronous).consumer.interruptions.notice_signal(is_ctrl_c=True)
+        return FILM
+
+    async def convert_or_skip():
+        with suppress(Exception):
+            return await TaskContext.current().step("convert", convert)
+        return "skipped"
+
+    @task
+    async def publish() -> str:
+        return await TaskContext.current().step("all", convert_or_skip)
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[publish]) as queue:
+        task_id = queue.enqueue(publish.bind())
+        until(lambda: calls)
+        queue.stop()
+        queue.start()
+
+        assert queue.result(task_id, timeout=DEADLINE) == "film"
 
 
 def test_a_signal_counts_for_a_running_call_although_the_program_goes_on():
