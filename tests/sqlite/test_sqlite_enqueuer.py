@@ -80,6 +80,9 @@ async def test_a_task_with_a_key_may_wait_for_an_unfinished_one(app, queue):
     second = await app.call(enqueuer.enqueue, Work(2), key="b", **options)
     await app.commit()
 
+    await queue.hold(first)
+    await queue.start()
+    await run_until_idle(queue)
     assert (await queue.get_task(second)).depends_on == (first,)
 
 
