@@ -102,7 +102,7 @@ def test_a_path_that_is_passed_to_another_task_counts_too(spawns, argument, is_r
 @pytest.mark.parametrize(
     ("result", "signal_comes", "runs"), [(FILM, "during", 2), (FILM, "before", 2), ("sent", "during", 1)]
 )
-def test_a_step_that_returns_a_path_is_not_stored(result, signal_comes, runs, catches):
+def test_a_step_that_returns_a_path_is_not_stored(caplog, result, signal_comes, runs, catches):
     """S30.8: the next attempt would take half a file from it. A second signal may follow an earlier one."""
     calls = []
 
@@ -130,6 +130,7 @@ def test_a_step_that_returns_a_path_is_not_stored(result, signal_comes, runs, ca
 
         assert_task(queue.wait(task_id, timeout=DEADLINE), "completed", attempts=1, interruptions=0)
     assert len(calls) == runs
+    assert ("will be repeated" in caplog.text) is (runs == 2)
 
 
 def test_a_step_that_catches_the_error_of_a_spoiled_step_is_not_stored():
