@@ -18,6 +18,7 @@ lazy from durable_queue._core.storage.capabilities import (
     ExternalChanges,
     ForgetSteps,
     SaveEntry,
+    SetLimitNotes,
     StorageListener,
 )
 lazy from durable_queue._core.storage.changes import (
@@ -70,6 +71,7 @@ __all__ = [
     "Rewrite",
     "Save",
     "SaveEntry",
+    "SetLimitNotes",
     "StorageListener",
     "StoredMarker",
     "StoredStep",

@@ -10,11 +10,12 @@ NEEDS = {
     Capability.CHILDREN: Capability.ATOMIC,
     Capability.REQUESTS: Capability.ATOMIC | Capability.SHARED,
     Capability.CACHE: Capability.ATOMIC,
+    Capability.LIMIT_NOTES: Capability.ATOMIC,
     Capability.IN_ORDER: Capability.ATOMIC | Capability.CHILDREN,
     Capability.STRICT_ORDER: Capability.ATOMIC | Capability.CHILDREN | Capability.IN_ORDER,
 }
 
-IGNORED_ALONE = Capability.CACHE | Capability.IN_ORDER | Capability.STRICT_ORDER
+IGNORED_ALONE = Capability.CACHE | Capability.IN_ORDER | Capability.STRICT_ORDER | Capability.LIMIT_NOTES
 """These are ignored while a capability that they need is missing. The others in `NEEDS` are refused then."""
 
 

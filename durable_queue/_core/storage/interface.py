@@ -616,6 +616,12 @@ class QueueStorage(ABC):
         check_limit(limit)
         return 0
 
+    # Capability.LIMIT_NOTES
+
+    async def get_limit_notes(self) -> dict[str, str]:
+        """Return the texts that `SetLimitNotes` has stored, by name. The consumer reads them once, at its start."""
+        raise NotImplementedError(f"{type(self).__name__} does not override get_limit_notes")
+
     # Capability.ENCRYPTION. Each insert passes `KeysInUse.check_new` in its transaction.
 
     async def get_keys_in_use(self) -> KeysInUse:
