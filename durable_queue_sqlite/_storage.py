@@ -58,6 +58,7 @@ CAPABILITIES = (
     | Capability.CACHE
     | Capability.IN_ORDER
     | Capability.STRICT_ORDER
+    | Capability.LIMIT_NOTES
 )
 
 
@@ -522,6 +523,10 @@ class SqliteQueueStorage(QueueStorage):
         check_limit(limit)
         instant = to_micros(check_instant(not_after, "not_after"))
         return await self._consume("purge_entries", entry_rows.purge, instant, limit)
+
+    async def get_limit_notes(self) -> dict[str, str]:
+        """Return the notes about rates and pauses, by name; one that cannot be read is absent."""
+        return await self._run("get_limit_notes", reading.get_limit_notes)
 
     async def get_keys_in_use(self) -> KeysInUse:
         """Return the ids of the keys that texts may be encrypted with."""

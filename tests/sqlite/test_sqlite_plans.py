@@ -40,6 +40,7 @@ SCANS = {
         "encryption_keys",
     },
     "HAS_EDGES": {"edges USING INDEX by_dependent"},
+    "GET_LIMIT_NOTES": {"limit_notes"},
     "GET_KEYS": {"encryption_keys"},
     "TAKE_WRITE_LOCK": {"completion_markers"},
 }

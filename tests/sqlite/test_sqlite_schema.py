@@ -309,7 +309,7 @@ async def test_the_tables_are_strict(path):
         sql for name, sql in structure(path) if sql and "CREATE TABLE" in sql and name != "sqlite_sequence"
     ]
     assert all("STRICT" in sql for sql in tables)
-    assert len(tables) == 9
+    assert len(tables) == 10
 
 
 @pytest.mark.parametrize(("synchronous", "level"), [("FULL", 3), ("NORMAL", 1)])

@@ -299,5 +299,6 @@ async def test_a_file_of_the_queue_has_only_the_documented_tables(path):
         "remembered_steps",
         "remembered_calls",
         "encryption_keys",
+        "limit_notes",
         "completion_markers",
     }
