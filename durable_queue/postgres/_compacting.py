@@ -14,7 +14,8 @@ PATIENCE = 15.0
 """Seconds that it waits for older transactions. A replica reports its own every ten."""
 
 _INDEXES: Final = {"tasks": "tasks_by_sequence"} | {
-    table: f"{table}_pkey" for table in ("edges", "key_locks", "steps", "markers", "requests", "entries")
+    table: f"{table}_pkey"
+    for table in ("edges", "key_locks", "steps", "markers", "requests", "entries", "limit_notes")
 }
 """By table, the index in whose order it is written."""
 

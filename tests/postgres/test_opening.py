@@ -12,12 +12,18 @@ import pytest
 from contract_tests import make_task
 from durable_queue import BlockingQueue, QueueInUseError, SchemaTooNewError, StorageError, Update
 from durable_queue.postgres import PostgresEnqueuer, PostgresQueueStorage, _connection, _schema
-from durable_queue.storage import CacheEntry, SaveEntry
+from durable_queue.storage import CacheEntry, SaveEntry, SetLimitNotes
 from tests.helpers.support import Work
 from tests.helpers.waiting import eventually
 from tests.postgres.old_schemas import make_old_schema
 
-RELEASED = {1: "a976e067d92172cf", 2: "1fb9e961fb7ded08", 3: "9b9c8141129edb97", 4: "d54f6aab0a27844c"}
+RELEASED = {
+    1: "a976e067d92172cf",
+    2: "1fb9e961fb7ded08",
+    3: "9b9c8141129edb97",
+    4: "d54f6aab0a27844c",
+    5: "a08d329818b51082",
+}
 ALL_VERSIONS = [(version,) for version in RELEASED]
 
 
@@ -170,7 +176,7 @@ async def test_where_functions_are_not_public_that_right_is_named_and_kept_by_a_
         GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA {schema} TO {schema}
     """)
     async with open_postgres(), PostgresQueueStorage(role, schema=schema) as restricted:
-        await use_the_cache(restricted)
+        await use_the_later_tables(restricted)
         assert len(await restricted.get_ready(make_task().created_at, 1)) == 1
     rights = "SELECT DISTINCT proacl::text FROM pg_proc WHERE pronamespace = %s::regnamespace"
     assert len(postgres.execute(rights, [schema])) == 1
@@ -212,10 +218,11 @@ def make_schema_1(postgres, schema):
     return lambda dsn=postgres.dsn: make_old_schema(dsn, schema, 1, make_task())
 
 
-async def use_the_cache(storage):
+async def use_the_later_tables(storage):
     entry = CacheEntry("name", "1", make_task().created_at)
     await storage.acquire_consumer()
-    await storage.apply([Update(make_task(priority=1)), SaveEntry(entry)])
+    await storage.apply([Update(make_task(priority=1)), SaveEntry(entry), SetLimitNotes({"a": "1"})])
+    assert await storage.get_limit_notes() == {"a": "1"}
     assert await storage.get_entries(["name"]) == {"name": entry}
     assert await storage.purge_entries(entry.stored_at, 5) == 1
 
@@ -232,7 +239,7 @@ async def test_a_role_that_was_granted_the_tables_of_schema_1_goes_on(
     assert (error.kind, "migrate" in str(error)) == ("denied", True), error
 
     async with open_postgres(), restricted:
-        await use_the_cache(restricted)
+        await use_the_later_tables(restricted)
 
 
 async def test_the_owner_keeps_all_rights_when_an_administrator_migrates(
@@ -244,7 +251,7 @@ async def test_the_owner_keeps_all_rights_when_an_administrator_migrates(
     owner = PostgresQueueStorage(role, schema=schema)
 
     async with open_postgres(), owner:
-        await use_the_cache(owner)
+        await use_the_later_tables(owner)
         await owner.compact()
     owners = """
         SELECT proowner::regrole::text FROM pg_proc WHERE pronamespace = %(schema)s::regnamespace

@@ -10,7 +10,7 @@ from durable_queue import Delete, Save, TaskStatus, Update
 from durable_queue.postgres import PostgresEnqueuer
 from durable_queue.postgres._calls import SELF_CONTAINED
 from durable_queue.postgres._link import _PLANNING, Link
-from durable_queue.storage import KnownDependents, Preconditions, StoredStep, TaskFilter
+from durable_queue.storage import KnownDependents, Preconditions, SetLimitNotes, StoredStep, TaskFilter
 from tests.helpers.support import Work
 from tests.stress.benchmarks.filling import LATER, NOW, id_of, put, ready, record
 
@@ -72,6 +72,7 @@ def calls(storage):
         "name": lambda: storage.get_matching(TaskFilter(name="new"), newest_first=True, limit=5),
         "only held": lambda: storage.get_matching(TaskFilter(only_held=True), limit=5),
         "claim": lambda: storage.apply([Update(claimed)]),
+        "notes": lambda: storage.apply([SetLimitNotes({"1": "2", "2": None})]),
         "step": lambda: storage.save_steps([StoredStep(claimed.id, claimed.created_at, "one", "1")]),
         "outcome": lambda: storage.apply([Update(attrs.evolve(claimed, status=TaskStatus.COMPLETED))]),
         "enqueue": lambda: storage.apply([Save(new, preconditions=holding)]),
@@ -98,6 +99,7 @@ async def test_no_call_walks_a_backlog(open_postgres, postgres, schema, analyzed
             await call()
         await storage.delete(id_of(3))
         await put(storage, backlog())
+        await storage.apply([SetLimitNotes(dict.fromkeys(map(str, range(MANY)), "1"))])
         if analyzed == "now":
             await connection.query("test", "ANALYZE tasks, edges")
 
