@@ -31,6 +31,7 @@ from contract_tests._capabilities.children import ChildrenArea
 from contract_tests._capabilities.declarations import DeclarationsArea
 from contract_tests._capabilities.encryption import EncryptionArea
 from contract_tests._capabilities.in_order import InOrderArea
+from contract_tests._capabilities.limit_notes import LimitNotesArea
 from contract_tests._capabilities.markers import MarkersArea
 from contract_tests._capabilities.metadata import MetadataArea
 from contract_tests._capabilities.read_ahead import AheadArea
@@ -77,6 +78,7 @@ class QueueStorageContract(
     ReadsArea,
     SizesArea,
     # The capabilities
+    LimitNotesArea,
     InOrderArea,
     CacheArea,
     RewritingArea,

@@ -20,6 +20,7 @@ from durable_queue.storage import (
     KeysInUse,
     QueueStorage,
     SaveEntry,
+    SetLimitNotes,
     StorageListener,
     indexed_key,
 )
@@ -350,6 +351,58 @@ class NamesOnlyDependents(ForwardingStorage):
         return [task.id for task in found.values() if task.depends_on]
 
 
+def _writes_notes_if(name, is_written):
+    async def apply(self, changes):
+        stored = await self.get_limit_notes()
+        parts = [
+            {key: text for key, text in one.notes.items() if is_written(key, text, stored)} for one in changes
+        ]
+        await self.inner.apply([*map(SetLimitNotes, parts)])
+
+    return type(name, (ForwardingStorage,), {"apply": apply})
+
+
+fails("test_notes_come_back")(_writes_notes_if("DropsAnEmptyNote", lambda name, text, stored: text != ""))
+fails("test_notes_come_back", "test_a_note_is_replaced_or_deleted_by_name")(
+    _writes_notes_if("DeletesNoNote", lambda name, text, stored: text is not None)
+)
+fails("test_a_note_is_replaced_or_deleted_by_name")(
+    _writes_notes_if("KeepsTheFirstNote", lambda name, text, stored: text is None or name not in stored)
+)
+
+
+@fails("test_a_note_is_stored_before_close")
+class KeepsNotesInMemory(ForwardingStorage):
+    notes = None
+
+    async def apply(self, changes):
+        self.notes = dict(changes[0].notes)
+
+    async def get_limit_notes(self):
+        return self.notes or {}
+
+
+@fails("test_notes_are_stored_with_the_changes_or_not_at_all")
+class CommitsNotesFirst(ForwardingStorage):
+    async def apply(self, changes):
+        await super().apply([change for change in changes if isinstance(change, SetLimitNotes)])
+        await super().apply(changes)
+
+
+@fails("test_a_note_outlasts_the_task_that_it_was_written_with")
+class DeletesNotesWithTheirTask(ForwardingStorage):
+    async def apply(self, changes):
+        deleted = {change.task_id: None for change in changes if isinstance(change, Delete)}
+        await super().apply([*changes, SetLimitNotes(deleted)])
+
+
+@fails("test_notes_need_no_key")
+class ChecksTheKeyOfANote(ForwardingStorage):
+    async def apply(self, changes):
+        if (await self.get_keys_in_use()).admits("1"):
+            await super().apply(changes)
+
+
 async def run(wrapper, test, path):
     method = getattr(Contract(), test)
     fixtures = {
@@ -394,6 +447,7 @@ async def test_preconditions_have_to_see_the_front(tmp_path):
         (Capability.ENCRYPTION, "test_the_keys_in_use_come_back"),
         (Capability.ENCRYPTION, "test_every_text_is_rewritten"),
         (Capability.CACHE, "test_entries_come_back_by_name"),
+        (Capability.LIMIT_NOTES, "test_notes_come_back"),
         (Capability.IN_ORDER, "test_the_fields_of_the_order_come_back"),
         (Capability.STRICT_ORDER, "test_a_strict_task_comes_back_strict"),
     ],

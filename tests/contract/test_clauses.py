@@ -57,6 +57,8 @@ def test_every_key_of_the_encoding_is_on_the_page():
             "tryUntil",
             "isReserve",
             "graphDigest",
+            "limitsFrom",
+            "lacksCall",
         ),
     }
 
@@ -97,6 +99,8 @@ def test_the_full_record_has_no_default():
         "try_until",
         "is_reserve",
         "graph_digest",
+        "limits_from",
+        "lacks_call",
     ]
 
 

@@ -92,6 +92,7 @@ async def test_another_store_in_the_other_process_is_explained(tmp_path):
         killed.StoresEntriesLast,
         killed.StoresEntriesFirst,
         killed.DeletesStepsFirst,
+        killed.StoresNotesLast,
         killed.StoresEntriesLastUnseen,
     ],
 )

@@ -119,6 +119,10 @@ ONLY_SET_AND_CLEARED = {
     "reached_front",
     "key",
     "parent_id",
+    "lacks_call",
+    "schedule.has_function",
+    "schedule.is_declared",
+    "schedule.makes_up",
 }
 MISTAKES = {
     "never sets": lambda old, new: not old,
@@ -140,7 +144,7 @@ async def test_an_update_that_keeps_the_old_value_of_an_optional_field_fails(fie
             old, new = map(attrgetter(field), (self._tasks[task.id], task))
             if not MISTAKES[mistake](old, new):
                 return task
-            value = attrs.evolve(task.last_failure, **{name: old}) if owner else old
+            value = attrs.evolve(getattr(task, owner), **{name: old}) if owner else old
             return attrs.evolve(task, **{owner or name: value})
 
         async def update(self, task):

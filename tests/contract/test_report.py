@@ -95,8 +95,8 @@ def test_a_worker_of_xdist_reports_too(run):
 async def test_a_dropped_field_is_named_with_its_loss(field):
     def drop(task):
         owner, _, name = field.rpartition(".")
-        default = attrs.fields_dict(type(task.last_failure if owner else task))[name].default
-        value = attrs.evolve(task.last_failure, **{name: default}) if owner else default
+        default = attrs.fields_dict(type(getattr(task, owner) if owner else task))[name].default
+        value = attrs.evolve(getattr(task, owner), **{name: default}) if owner else default
         return attrs.evolve(task, **{owner or name: value})
 
     with pytest.raises(pytest.skip.Exception, match=rf"^Lacks the field {field}\. \w"):

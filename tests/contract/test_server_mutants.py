@@ -30,7 +30,7 @@ from tests.contract.markers import mark_in_file
 
 pytestmark = pytest.mark.medium
 
-READS = [*_reads._ARGUMENTS, "read_ahead", "get_step", "get_step_names", "get_entries"]
+READS = [*_reads._ARGUMENTS, "read_ahead", "get_step", "get_step_names", "get_entries", "get_limit_notes"]
 WRITES = ["save", "update", "delete", "apply"]
 
 

@@ -15,7 +15,10 @@ from tests.helpers.platforms import not_on_windows
 
 pytestmark = [pytest.mark.medium, pytest.mark.slow]
 
-TABLES = "tasks payloads results edges completion_markers consumer_requests remembered_steps remembered_calls limit_notes"
+TABLES = (
+    "tasks payloads results edges completion_markers consumer_requests remembered_steps remembered_calls "
+    "limit_notes"
+)
 DAMAGE = {
     **{f"DROP TABLE {table}": table for table in TABLES.split()},
     "DROP INDEX by_expiry": "by_expiry is missing",

@@ -10,7 +10,7 @@ from typing import ClassVar
 
 from docs.examples.json_file_storage import AtomicJsonFileStorage, SharedJsonFileStorage
 from durable_queue import QueueInUseError, Update
-from durable_queue.storage import Capability, ForgetSteps, ForwardingStorage, SaveEntry
+from durable_queue.storage import Capability, ForgetSteps, ForwardingStorage, SaveEntry, SetLimitNotes
 from durable_queue_sqlite import SqliteQueueStorage
 
 
@@ -151,7 +151,14 @@ class StoresEntriesFirst(_InTwoTransactions, _AroundSqlite):
 
 class DeletesStepsFirst(_InTwoTransactions, _AroundSqlite):
     def split(self, tasks, entries):
-        return [ForgetSteps(one.task.id) for one in tasks if one.task.status == "completed"], tasks + entries
+        completed = [one.task for one in tasks if isinstance(one, Update) and one.task.status == "completed"]
+        return [ForgetSteps(task.id) for task in completed], tasks + entries
+
+
+class StoresNotesLast(_InTwoTransactions, _AroundSqlite):
+    def split(self, tasks, entries):
+        notes = [change for change in tasks if isinstance(change, SetLimitNotes)]
+        return [change for change in tasks if change not in notes] + entries, notes
 
 
 class StoresEntriesLastUnseen(_InTwoTransactions, AtomicJsonFileStorage):
