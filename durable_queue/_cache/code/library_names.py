@@ -6,6 +6,11 @@ Up to 0.9.0, most names were defined in public modules. They keep those modules 
 hits. The table is a stored format: its modules need not exist, and no new name belongs in it.
 """
 
+import sys
+from functools import reduce
+from operator import or_
+from typing import Any
+
 OUR_PACKAGES = ("durable_queue", "durable_queue_sqlite")
 
 _NAMES_OF_0_9_0 = {
@@ -78,10 +83,26 @@ _LATER_FIELDS = {
 }
 """The fields that a class has gained since 0.9.0. They would change the digest of each of its instances."""
 
+_LATER_MEMBERS = {
+    ("durable_queue._core.storage.changes", "Change"): ("SetLimitNotes",),
+    ("durable_queue.testing._flaky_storage", "OPERATIONS"): ("get_limit_notes",),
+}
+"""The members that a public union or set has gained since 0.9.0, by the module that defines it and its name."""
+
 
 def later_fields(module: str, qualified_name: str) -> tuple[str, ...]:
     """Return the fields of a class that a digest leaves out."""
     return _LATER_FIELDS.get(qualified_name, ()) if module.partition(".")[0] in OUR_PACKAGES else ()
+
+
+def without_later_members(value: Any) -> Any:
+    """Return a union or a frozenset of this library as 0.9.0 had it, and any other one unchanged."""
+    for (module, name), later in _LATER_MEMBERS.items():
+        if value is getattr(sys.modules.get(module), name, None):
+            if isinstance(value, frozenset):
+                return value.difference(later)
+            return reduce(or_, (member for member in value.__args__ if member.__name__ not in later))
+    return value
 
 
 def module_in_digests(module: str, qualified_name: str) -> str:

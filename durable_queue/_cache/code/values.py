@@ -38,7 +38,7 @@ from durable_queue._cache.code.definitions import (
     named_in,
 )
 from durable_queue._cache.code.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
-from durable_queue._cache.code.library_names import later_fields
+from durable_queue._cache.code.library_names import later_fields, without_later_members
 from durable_queue._cache.code.scope import Scope
 from durable_queue._core.functions.calls import Declaration
 from durable_queue._core.util.objects import (
@@ -137,6 +137,8 @@ class Describer:
             return f"module {module_name(attributes_of(value).get('__name__'))}", ()
         if is_a(value, Declaration):
             return "task", (self._version_of(value),)
+        if kind is frozenset or kind is UnionType:
+            value = without_later_members(value)
         label, content = self.content(value)
         return label, (kind, *content, *self.attributes(value))
 
