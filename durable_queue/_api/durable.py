@@ -129,9 +129,10 @@ lazy from durable_queue._core.engine.methods.operations import (
     SetSchedule,
     Unschedule,
 )
-lazy from durable_queue._core.engine.methods.schedules import run_factory, schedule_function
+lazy from durable_queue._core.engine.methods.schedules import call_of, schedule_function, terms_of
 lazy from durable_queue._core.engine.methods.situation import Explain, ExplainGroup, explain_with
 lazy from durable_queue._core.engine.notices import REENCRYPT_FORGETS_CALLS
+lazy from durable_queue._core.functions.recurring import Recurring, checked_schedules
 lazy from durable_queue._core.model.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 lazy from durable_queue._core.model.events import QueueEvent
 lazy from durable_queue._core.model.explanations import Explanation, GroupExplanation
@@ -141,6 +142,7 @@ lazy from durable_queue._core.model.limits import RateLimit
 lazy from durable_queue._core.rules import scheduling
 lazy from durable_queue._core.rules.deleting import purgeable
 lazy from durable_queue._core.rules.explaining import explain, explain_group
+lazy from durable_queue._core.rules.runs import GROUP
 
 if TYPE_CHECKING:
     from durable_queue.encryption import Keys
@@ -237,6 +239,8 @@ class DurableQueue(QueueBase):
             Open and close a storage object yourself.
         tasks: the task functions, or a module that has them. A module stands for the task functions that it defines or
             imports, and may also be an item of the list.
+        schedules: all schedules of the program, as a list of `Recurring`. They are stored whenever this queue becomes
+            the consumer. One that an earlier list had, and that this one lacks, then ends. By default none ends.
         start: whether the ``with`` statement starts the queue. Pass False if the program only enqueues or reads, or
             calls `start` later. Making a queue never starts it.
         max_concurrent_tasks: how many tasks run at once. With an `AdaptiveConcurrency`, the queue chooses the number.
@@ -299,6 +303,7 @@ class DurableQueue(QueueBase):
         *,
         # mypy takes a list of different functions for a list of objects.
         tasks: Iterable[object] | ModuleType = (),
+        schedules: Iterable[Recurring] | None = None,
         clock: QueueClock | None = None,
         max_concurrent_tasks: int | AdaptiveConcurrency = 1,
         storage_retry_delay: Duration = timedelta(seconds=1),
@@ -365,6 +370,7 @@ class DurableQueue(QueueBase):
             max_tasks_per_process=max_tasks_per_process,
             process_initializer=process_initializer,
             resolve_type=resolve_type,
+            schedules=None if schedules is None else checked_schedules(schedules),
             max_interruptions=max_interruptions,
             on_unknown_type=on_unknown_type,
             rerun_interrupted=rerun_interrupted,
@@ -791,31 +797,36 @@ class DurableQueue(QueueBase):
         retry_policy: RetryPolicy | None = None,
         priority: int = 0,
         expires_in: Duration | None = None,
+        try_for: Duration | None = None,
     ) -> Schedule:
-        """Create or update a recurring task. Give either `every` or `cron`.
+        """Create or update a schedule at run time, which goes on until `unschedule`. Give either `every` or `cron`.
 
-        The schedule is stored, and it is safe to call this at every start of the program. The next run keeps its time
-        if `every`, `cron` and `timezone` are unchanged. If several runs were missed, only one is made up for.
+        For the schedules in your code, use the queue's option `schedules`. The next run keeps its time if `every`,
+        `cron` and `timezone` are unchanged.
+
+        A run waits until the run before it has ended, with its children and retries, unless that run is held. Missed
+        times are made up in order, and equal calls run once, under the latest of their times. A function is asked
+        about the latest 1,000 missed times, and the log names the span of any earlier ones.
 
         Args:
             name: identifies the schedule. It may have 500 characters.
             task: the call to repeat, or an instance of a task class. The call must take no outputs, and have no options
                 but `priority` and `retry_policy`. You can also pass a function that gets the planned time of a run, in
                 UTC, and returns a call or an instance. That function must be fast and not ``async``. It is called when
-                the previous run starts, possibly more than once.
+                the previous run starts, and possibly again. If it raises when its run is due, that run fails, and a
+                retry asks it again. It is not stored: in a program that has not passed it, the runs are parked.
             every: the time from one planned run to the next. The first run is that long from now.
             cron: a cron expression of five fields, such as ``"0 3 * * *"`` for 03:00 every day. In the last field, 0
                 and 7 are Sunday, and names such as ``mon-fri`` work too. It needs the extra ``durable-queue[cron]``.
             timezone: the time zone of `cron`, such as ``"Europe/Berlin"``, or ``"local"`` for that of this computer. By
-                default it is UTC.
+                default a stored schedule keeps its zone while `cron` is unchanged. Any other gets ``"local"``, or UTC
+                under a fake clock.
             retry_policy: the retry policy of each run. By default a run has that of its call, or else that of its
                 function.
             priority: the priority of each run. With 0, a run has the priority of its call.
             expires_in: a run is cancelled if it has not started this long after its planned time. The schedule
-                continues. If a later time has been missed too, and has not expired, the latest such time gets a run.
-                That run starts no sooner than one second after `start`, unless you call `drain` or `work_until_done`.
-                So call this method before the start or right after it, in every program that starts the queue. If the
-                queue stops within that second, it stores the run, and the next start runs it at once.
+                continues, and makes up no time that is older than this.
+            try_for: the same, and it also ends the retries of a run.
 
         Returns:
             The `Schedule`, with the time of its next run.
@@ -831,22 +842,23 @@ class DurableQueue(QueueBase):
                 consumer has the schedule with the same times.
         """
         self._engine.begin_call()
-        check_name(name, "name")
-        check_kind(cron, str, "cron", "a string")
-        check_kind(timezone, str, "timezone", "the name of a time zone")
-        expires_in = check_optional_delay(expires_in, "expires_in")
-        if timezone is not None and cron is None:
-            raise ValueError("timezone= says how cron= is read; every= needs none")
-        rule = ScheduleRule(name=name, every=every, cron=cron, timezone=timezone or "UTC")
-        # Validate the rule now: `set_up` does not evaluate it when the stored time is kept.
-        rule.next_after(self._engine.clock.now())
-        options = {"retry_policy": retry_policy} | ({} if priority == 0 else {"priority": priority})
-        factory = run_factory(self._engine.drafter, task, options)
-        self._engine.consumer.undeclared.note_declared(name)
-        if isinstance(factory, StoredTask):
-            return _schedule_of(await self._call(SetSchedule(rule, factory, expires_in)), rule)
-        run = await schedule_function(self._engine, self._engine.dispatcher, rule, factory, expires_in)
-        return _schedule_of(run, rule)
+        schedule = Recurring(
+            name,
+            task,
+            every=every,
+            cron=cron,
+            timezone=timezone,
+            retry_policy=retry_policy,
+            priority=priority,
+            expires_in=expires_in,
+            try_for=try_for,
+        )
+        terms, call = terms_of(schedule, self._engine.clock), call_of(self._engine.drafter, schedule)
+        if isinstance(call, StoredTask):
+            run = await self._call(SetSchedule(terms.rule, call, *terms.limits, terms.keeps_zone))
+        else:
+            run = await schedule_function(self._engine, self._engine.dispatcher, terms, call)
+        return _schedule_of(run, run.schedule or terms.rule)
 
     async def unschedule(self, name: str) -> bool:
         """Remove a schedule and cancel its next run. A run that has started continues.
@@ -866,7 +878,7 @@ class DurableQueue(QueueBase):
         Raises:
             CorruptRecordError: the next run of a schedule cannot be read.
         """
-        members = await self.get_tasks(status=TaskStatus.PENDING, group=scheduling.GROUP)
+        members = await self.get_tasks(status=TaskStatus.PENDING, group=GROUP)
         listed = {rule.name: _schedule_of(run, rule) for rule, run in scheduling.next_runs(members)}
         return sorted(listed.values(), key=lambda one: (one.next_at or _NEVER, one.name))
 
@@ -1017,9 +1029,9 @@ class DurableQueue(QueueBase):
         Args:
             within: also wait for the tasks and the runs of schedules that are due within this time.
             timeout: how long to wait at most. By default there is no limit.
-            retries: whether to also wait for scheduled retries, except those of tasks that are held or whose gate is
-                closed. With endless retries, that may be for ever. Once no other task runs, it also ends the `wait`
-                of a `batched` function.
+            retries: whether to also wait for scheduled retries and for the tasks that a rate holds back, except those
+                that are held or whose gate is closed. With endless retries, that may be for ever. Once no other task
+                runs, it also ends the `wait` of a `batched` function.
 
         Returns:
             How many tasks remain because they are scheduled, waiting, handed off or held.
@@ -1258,8 +1270,8 @@ class DurableQueue(QueueBase):
         postponed or is waiting for its next attempt stops waiting. If the task has been retried already, and has not
         failed again, the call does nothing.
 
-        A task that has ended loses the limits that `expires_in`, `try_for` and the like have set. A task with
-        `in_order` keeps its place.
+        A task keeps a limit of `try_for` or `expires_in` that is still ahead. If the limit has passed, the task and its
+        tree get the same length of time again. A task with `in_order` keeps its place.
 
         A task cannot be retried while an active task has its key. The exception is a parent whose key an earlier task
         has. That parent is retried, and waits for the earlier task.
@@ -1271,8 +1283,8 @@ class DurableQueue(QueueBase):
             task_id: the id of the task.
             retry_policy: another retry policy for the task. By default the task keeps its policy.
             dependents: whether to also retry the tasks that failed or were cancelled because of this one, at any depth.
-                A dependent is skipped if you have since cancelled it by its id, if it is outdated, or if its key is
-                taken.
+                A dependent is skipped if you have since cancelled it by its id, if it is outdated, if its time is
+                over, or if its key is taken.
             fresh: whether to forget the task's finished steps and its children, so that all its work is done again.
                 Children without a key are cancelled.
             causes: whether to also retry the failed and cancelled tasks that keep this one from running, at any depth.
@@ -1306,7 +1318,8 @@ class DurableQueue(QueueBase):
         The call first waits for running tasks of the group that were asked to stop. Then it retries the tasks together,
         with the dependents outside the group that ended because of them. It skips a task that cannot have its key (see
         `retry`), that has a dependency which did not complete, or that is outdated by a newer call with `replace` or
-        `in_order`. A task that has never started keeps its `delay` or `run_at`.
+        `in_order`. It also skips the tasks that are past their `try_for` or `expires_in`, and logs how many. A task
+        that has never started keeps its `delay` or `run_at`.
 
         Args:
             group: the name of the group.
@@ -1348,7 +1361,7 @@ class DurableQueue(QueueBase):
         Returns:
             How many tasks were retried. With `reason`, the result also says which tasks were skipped and why. A task is
             skipped if it cannot have its key (see `retry`), if a dependency did not complete, or if it is outdated by
-            a newer call with `replace` or `in_order`.
+            a newer call with `replace` or `in_order`. So is one whose time is over, unless the reason is `EXPIRED`.
 
         Raises:
             TaskNotFoundError: no task with this id is stored.

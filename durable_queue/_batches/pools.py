@@ -69,7 +69,7 @@ class Pool:
         """Take a new attempt."""
         self.members[member] = None
         if self.room < 0:
-            self.starts.append(self.merging.limiter.expect_shared_call(self.task, self.key.rates))
+            self.starts.append(self.merging.limiter.expect_shared_call(member.task, self.key.rates))
 
     def arrive(self, member: Member) -> None:
         """Note that the call need not wait for a member any longer."""

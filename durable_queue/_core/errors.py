@@ -182,9 +182,9 @@ class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
 
     No call of the function starts until the pause has ended. With `limit_by`, only the calls of the same key wait.
     The attempt fails and uses up a retry, so the function needs `retries`. `retry_if` and `retry_delay` are not asked.
-    A task that is throttled again uses up no further retry, until ten pauses in a row have helped no throttled task.
-    After 60 refusals in a row, each uses up a retry in any case. If quicker tasks keep getting through first, they wait
-    up to a minute for the throttled one. `explain` names that limit "RetryAfter".
+    A task that is throttled again uses up no further retry, until 25 pauses in a row have let no call through. Such
+    useless pauses last at least a wait that doubles, up to a minute. A task that was refused five times in a row gets a
+    short head start over the others, which `explain` shows as the limit "RetryAfter". A pause outlasts a restart.
 
     Args:
         seconds: a number, a timedelta, or the text of a ``Retry-After`` header, which may be an HTTP date. A number

@@ -16,7 +16,7 @@ from durable_queue._core.errors import DecryptionError, PayloadError
 from durable_queue._core.model import templates
 from durable_queue._core.model.tasks import StoredTask, TaskFailure, kind_of
 from durable_queue._core.rules.failures import has_contents
-from durable_queue._core.rules.scheduling import GROUP
+from durable_queue._core.rules.runs import GROUP
 from durable_queue._core.rules.transitions import changed
 from durable_queue._core.storage.copies import freeze, thaw
 from durable_queue._core.util.envelope import BEGINNING, key_id_of

@@ -23,7 +23,7 @@ import attrs
 
 from durable_queue import TaskStatus
 from durable_queue._api.loading import load_rest
-from durable_queue._core.rules.scheduling import GROUP as SCHEDULES
+from durable_queue._core.rules.runs import GROUP as SCHEDULES
 from tests.stress.torture import batch_functions, batch_scenario, changes_invariants, invariants, outbox
 from tests.stress.torture.batch_law import BatchLedger
 from tests.stress.torture.changes_scenario import finish_changes, play_changes
