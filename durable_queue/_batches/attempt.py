@@ -14,7 +14,7 @@ from durable_queue._core.engine.attempts.errors import failed_outcome
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.attempts.returns import last_unused
 from durable_queue._core.engine.attempts.throttling import begin_pause
-from durable_queue._core.engine.limits.limiter import Start
+from durable_queue._core.engine.limits.start import Start
 from durable_queue._core.engine.notices import Notice, output_is_unused
 from durable_queue._core.engine.registry.arguments import Arguments, item_of, with_items
 from durable_queue._core.engine.registry.task_type import TaskType

@@ -20,7 +20,7 @@ from durable_queue._batches.keys import CallKey, CallKeys
 from durable_queue._batches.passed import PassedTasks
 from durable_queue._batches.shared_call import Member, SharedCall
 from durable_queue._core.engine.attempts.local import Services
-from durable_queue._core.engine.limits.limiter import Start
+from durable_queue._core.engine.limits.start import Start
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.model.tasks import StoredTask
 

@@ -10,7 +10,7 @@ from datetime import datetime
 from types import TracebackType
 from typing import Any, Protocol
 
-from durable_queue._core.engine.limits.limiter import Start
+from durable_queue._core.engine.limits.start import Start
 from durable_queue._core.functions.calls import Call
 from durable_queue._core.model.tasks import StoredTask
 

@@ -10,7 +10,7 @@ from typing import Any
 from durable_queue._core.engine.attempts.stopping import Stoppable
 from durable_queue._core.engine.handlers.context import call_handler
 from durable_queue._core.engine.handlers.middleware import await_inside, call_inside
-from durable_queue._core.engine.limits.limiter import Start
+from durable_queue._core.engine.limits.start import Start
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.model.tasks import StoredTask
 
