@@ -466,7 +466,7 @@ class DurableQueue(QueueBase):
                 applies, and is 1 by default.
             rate_limit: how often tasks of this function may start. ``RateLimit(10, per=1)`` allows ten starts a second.
                 With a list, such as ``[RateLimit(500, per=60), RateLimit(10_000, per=86_400)]``, a task starts when
-                every rate allows it. The counts start at zero in each new queue, and so in each `run`. For a limit that
+                every rate allows it. The counts are stored, and so also hold for the next `run`. For a limit that
                 several functions share, see `add_rate_limit`.
             limit_by: a function that takes some of the task's arguments by name, such as ``lambda host: host``.
                 `max_concurrent`, `rate_limit`, the pause of `RetryAfter` and the calls of `batched` are then separate
