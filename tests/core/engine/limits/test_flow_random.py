@@ -38,6 +38,7 @@ class Model:
         self._clock = clock
         self._running = Counter()
         self._starts = []
+        self._slept = 0
 
     async def handle(self, task, context):
         """Run for some turns of the event loop, and fail now and then."""
@@ -64,8 +65,13 @@ class Model:
         is_ready = task.status in READY and is_due and not task.held
         return is_ready and self.gates[task.type].is_open and not self.is_used_up(task.payload["n"])
 
+    def set_clock(self, milliseconds):
+        """Move the wall clock alone. A rate takes a jump forward for a sleep."""
+        self._slept += max(0, milliseconds)
+        self._clock.set(self._clock.now() + milliseconds * MILLISECOND)
+
     def _now(self):
-        return round(self._clock.monotonic() * 1000)
+        return round(self._clock.monotonic() * 1000) + self._slept
 
 
 async def flip(gate, turns):
@@ -100,7 +106,7 @@ async def test_no_limit_is_exceeded_and_whatever_may_start_does(make_queue, cloc
                 delay = random.choice([0, 0, 300]) * MILLISECOND
                 await queue.enqueue_all(tasks, priority=random.randrange(2), delay=delay)
             case 1:
-                clock.set(clock.now() + random.choice([-1000, -100, 100, 1000]) * MILLISECOND)
+                model.set_clock(random.choice([-2000, -1000, 1000, 2000]))
             case _:
                 clock.advance(random.choice([1, 100, 200, 700]) * MILLISECOND)
         await flipping

@@ -13,7 +13,6 @@ from durable_queue import (
     BlockingQueue,
     ManualGate,
     MemoryQueueStorage,
-    RateLimit,
     ReasonKind,
     RetryAfter,
     RetryPolicy,
@@ -294,23 +293,6 @@ async def test_defer_on_comes_first_and_the_pause_still_begins(queue):
 
     assert_task(await queue.get_task(task_id), "pending", attempts=0)
     assert server.calls == [0]
-
-
-@memory_only
-async def test_a_pause_outlasts_a_stop_but_a_new_queue_knows_only_the_retry(make_queue):
-    """S14.16."""
-    server = Server({0: RetryAfter(60)})
-    queue, later = make_queue(), make_queue()
-    for one in queue, later:
-        one.register(Work, server, retries=1, rate_limit=RateLimit(100, per=1))
-    await queue.enqueue_all([Work(0), Work(1)])
-    for _ in range(2):
-        await run_all(queue)
-        await queue.stop()
-    assert server.calls == [0]
-
-    await run_all(later)
-    assert server.calls == [0, 1]
 
 
 async def hand_off(work, context):

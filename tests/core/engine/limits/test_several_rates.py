@@ -168,13 +168,13 @@ def test_each_rate_counts_the_calls_of_a_batched_function_in_a_simulation():
 
 
 @pytest.mark.medium
-def test_each_run_counts_from_zero(tmp_path):
-    """S14.3: even for a daily rate, and in the same process."""
+def test_a_run_counts_the_starts_of_the_run_before(tmp_path):
+    """S14.21."""
     clock = FakeQueueClock()
     ask, starts = noting(clock, rate_limit=RATES)
     for count in 3, 4:
         run([ask.bind("a") for _ in range(count)], tmp_path / "run.db", tasks=[ask], clock=clock)
-    assert [second for second, _ in starts] == [0, 0, 60, 60, 60, 120, DAY + 60]
+    assert [second for second, _ in starts] == [0, 0, 60, DAY, DAY, DAY + 60, 2 * DAY]
 
 
 @pytest.mark.medium

@@ -4,18 +4,32 @@ import asyncio
 import math
 import pickle
 from collections import Counter
+from itertools import pairwise
 
 import pytest
 
 from durable_queue import BlockingQueue, MemoryQueueStorage, ReasonKind, RetryAfter, TaskFailure, task
 from durable_queue._core.engine.limits import pauses
+from durable_queue._core.engine.limits.pauses import LOST_RACES, MOST_USELESS
 from durable_queue.testing import advance, simulate
-from tests.core.engine.common import MINUTE, SECOND, assert_task, memory_only, outcome, run_all, submit
+from tests.core.engine.common import (
+    MINUTE,
+    SECOND,
+    assert_task,
+    memory_only,
+    outcome,
+    run_all,
+    statuses,
+    submit,
+)
 from tests.encryption.support import old
 from tests.helpers.settling import settle
 from tests.helpers.support import Work
 from tests.helpers.throttles import THROTTLES, TokenBucket
 from tests.helpers.waiting import eventually
+
+MOST_CALLS = LOST_RACES + MOST_USELESS + 1
+"""How often a task with one retry is called at most, if it is always refused."""
 
 
 class Refusing:
@@ -73,7 +87,7 @@ def test_quicker_rows_do_not_starve_a_throttled_row_of_their_key():
 @pytest.mark.medium
 @pytest.mark.parametrize(("idle", "latency"), [(0, 0.3), (3600, 10)])
 def test_a_row_that_was_always_refused_costs_no_later_row(idle, latency):
-    """S14.18: soon after it, a head start helps. Later, its useless pauses count no more."""
+    """S14.18: the first call that returns ends its useless pauses."""
     assert lost_rows(TokenBucket(1, seconds=1), slots=8, hopeless=[-1], idle=idle, latency=latency) == 0
 
 
@@ -121,8 +135,8 @@ async def test_a_new_program_does_not_take_lost_races_for_useless_pauses(make_qu
 
 @memory_only
 @pytest.mark.parametrize("limit_by", [None, lambda work: "host"])
-@pytest.mark.parametrize("end", ["return", "minute"])
-async def test_a_head_start_ends_with_its_call_or_after_a_minute(make_queue, clock, limit_by, end):
+@pytest.mark.parametrize("end", ["return", "time"])
+async def test_a_head_start_ends_with_its_call_or_after_its_time(make_queue, clock, limit_by, end):
     """S14.18."""
     queue, may_return = make_queue(max_concurrent_tasks=2), asyncio.Event()
     server = Refusing({0: throttled(6, seconds=1)})
@@ -136,7 +150,7 @@ async def test_a_head_start_ends_with_its_call_or_after_a_minute(make_queue, clo
     await queue.enqueue(Work(0))
     await queue.start()
     await advance(queue, clock, 4 * SECOND)
-    # This task gets through beside the sixth refusal.
+    # This task gets through before the sixth refusal.
     await queue.enqueue(Work(1), priority=1)
     await advance(queue, clock, SECOND)
     clock.advance(1)
@@ -144,7 +158,7 @@ async def test_a_head_start_ends_with_its_call_or_after_a_minute(make_queue, clo
     waiting = await queue.enqueue(Work(2))
     await settle()
     [reason] = (await queue.explain(waiting)).reasons
-    may_return.set() if end == "return" else clock.advance(MINUTE)
+    may_return.set() if end == "return" else clock.advance(SECOND)
     await settle()
     may_return.set()
 
@@ -172,7 +186,7 @@ async def test_an_accepted_hand_off_shows_that_a_pause_has_helped(make_queue, cl
 
 
 @pytest.mark.medium
-def test_no_row_is_lost_while_the_first_accepted_request_outlasts_ten_pauses():
+def test_no_row_is_lost_while_the_first_accepted_request_outlasts_many_pauses():
     """S14.18: a model may take a minute for its answer."""
     assert lost_rows(TokenBucket(1, seconds=1), slots=16, latency=60, rows=20) == 0
 
@@ -186,26 +200,54 @@ async def test_only_the_first_refusal_uses_up_a_retry(queue):
 
 
 @memory_only
-async def test_after_ten_useless_pauses_each_refusal_uses_up_a_retry(queue):
-    """S14.18: also those of later tasks, until a pause has helped again."""
-    server = Refusing({0: throttled(99), 1: throttled(99), 2: throttled(1), 3: throttled(10)})
-    queue.register(Work, server, retries=2)
-    ids = await queue.enqueue_all([Work(number) for number in range(4)])
-    await run_all(queue)
+async def test_useless_pauses_double_up_to_a_minute_and_then_use_up_retries(queue, clock):
+    """S14.18: also those of later tasks, until a call has returned."""
+    server = Refusing({0: throttled(99, 1), 1: throttled(99, 1), 2: throttled(1, 1), 3: throttled(3, 1)})
+    times = []
 
-    assert server.calls == {0: 12, 1: 3, 2: 2, 3: 11}
-    assert [(await queue.get_task(one)).status for one in ids] == ["failed"] * 2 + ["completed"] * 2
+    async def note(work, context):
+        times.append(clock.monotonic())
+        await server(work, context)
+
+    queue.register(Work, note, retries=1)
+    ids = await queue.enqueue_all([Work(number) for number in range(4)])
+    await queue.start()
+    await advance(queue, clock, 30 * MINUTE)
+    pauses = [round(after - before, 2) for before, after in pairwise(times)]
+
+    assert pauses[:14] == [1] * 7 + [1.28, 2.56, 5.12, 10.24, 20.48, 40.96, 60]
+    assert pauses[-3:] == [1, 1, 1]
+    assert server.calls == {0: MOST_USELESS + 1, 1: 2, 2: 2, 3: 4}
+    assert await statuses(queue, ids) == ["failed"] * 2 + ["completed"] * 2
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("header", [None, "1", "0.02"])
+@pytest.mark.parametrize("slots", [1, 16])
+def test_ten_minutes_of_refusals_fail_no_task(header, slots):
+    """S14.18: however short a pause the server asks for."""
+    with simulate() as clock:
+
+        @task(retries=3)
+        def ask(row: int) -> None:
+            if clock.monotonic() < 600:
+                raise RetryAfter(header)
+
+        with BlockingQueue(MemoryQueueStorage(), tasks=[ask], max_concurrent_tasks=slots) as queue:
+            records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(50)]))
+
+    assert {one.status for one in records} == {"completed"}
 
 
 @memory_only
-async def test_a_task_that_was_never_throttled_does_not_show_that_a_pause_helps(make_queue):
+async def test_a_row_that_is_always_refused_fails_beside_rows_that_complete(make_queue):
     """S14.18: otherwise a row that is always refused would pause a busy service for ever."""
     queue, server = make_queue(max_concurrent_tasks=2), Refusing({0: throttled(99)})
     queue.register(Work, server, retries=1)
     await queue.enqueue_all([Work(number) for number in range(60)])
     await run_all(queue)
 
-    assert server.calls[0] == 11
+    assert server.calls[0] == MOST_CALLS
 
 
 @pytest.mark.medium
@@ -223,7 +265,8 @@ def test_refusals_of_calls_that_ran_together_count_as_one_pause():
         with BlockingQueue(MemoryQueueStorage(), tasks=[refuse], max_concurrent_tasks=4) as queue:
             queue.wait_all(queue.enqueue_all([refuse.bind(row) for row in range(4)]))
 
-    assert calls == dict.fromkeys(range(4), 11)
+    assert min(calls.values()) > LOST_RACES
+    assert clock.monotonic() > MOST_USELESS * 60
 
 
 @memory_only
@@ -234,9 +277,10 @@ async def test_each_key_counts_its_own_pauses(queue, monkeypatch, clock):
     queue.register(Work, server, retries=1, limit_by=lambda work: work.n)
     await queue.enqueue_all([Work(number) for number in range(6)])
     await queue.start()
-    await advance(queue, clock, MINUTE)
+    await advance(queue, clock, 20 * MINUTE)
 
-    assert server.calls == dict.fromkeys(range(6), 11)
+    assert (await queue.counts())["failed"] == 6
+    assert all(MOST_USELESS < calls <= MOST_CALLS for calls in server.calls.values())
 
 
 class QuotaError(RetryAfter):
@@ -305,7 +349,7 @@ async def test_reports_that_always_ask_for_a_pause_end_their_task(queue, is_stop
         references.append(context.hand_off())
 
     task_id = await submit(queue, hand_off, retries=1)
-    for _ in range(11):
+    for _ in range(MOST_CALLS):
         await queue.drain()
         if is_stopped:
             await queue.stop()
@@ -314,7 +358,7 @@ async def test_reports_that_always_ask_for_a_pause_end_their_task(queue, is_stop
             await queue.start()
 
     assert_task(await queue.get_task(task_id), "failed")
-    assert len(references) == 11
+    assert len(references) == MOST_CALLS
 
 
 async def test_the_report_of_a_hand_off_is_throttled_alike(queue):
@@ -338,7 +382,7 @@ async def test_the_report_of_a_hand_off_is_throttled_alike(queue):
 async def test_a_task_fails_although_each_program_sees_only_one_refusal(make_queue, clock):
     """S14.18: as under cron, where it would keep all other tasks from running."""
     server = Refusing({0: throttled(99, seconds=60)})
-    for start in range(12):
+    for start in range(MOST_CALLS + 1):
         queue = make_queue()
         queue.register(Work, server, retries=1)
         if not start:
@@ -347,7 +391,7 @@ async def test_a_task_fails_although_each_program_sees_only_one_refusal(make_que
         await queue.close()
         clock.advance(10 * MINUTE)
 
-    assert server.calls == {0: 11, 1: 1}
+    assert server.calls == {0: MOST_CALLS, 1: 1}
 
 
 @pytest.mark.medium
@@ -367,7 +411,7 @@ def test_a_task_that_is_always_refused_fails_although_the_pauses_help_others():
             records = queue.wait_all(queue.enqueue_all([ask.bind(row) for row in range(80)]))
 
     assert [one.status for one in records] == ["failed"] + ["completed"] * 79
-    assert 50 < calls[0] <= 61
+    assert MOST_USELESS < calls[0] <= MOST_CALLS
 
 
 @pytest.mark.slow

@@ -259,19 +259,18 @@ async def test_the_wait_of_a_cleanup_costs_in_proportion_to_the_parts(make_queue
 
 @memory_only
 @pytest.mark.parametrize(
-    ("limit", "wait", "postpones", "warnings"),
-    [(1, HOUR, False, 1), (1, 90 * SECOND, False, 0), (1, HOUR, True, 0), (None, HOUR, False, 0)],
+    ("wait", "postpones", "warnings"), [(HOUR, False, 1), (90 * SECOND, False, 0), (HOUR, True, 0)]
 )
 async def test_a_long_wait_of_a_schedule_for_a_retry_gets_one_warning(
-    make_queue, clock, caplog, limit, wait, postpones, warnings
+    make_queue, clock, caplog, wait, postpones, warnings
 ):
-    """S18.3."""
+    """S18.10."""
 
     async def ping(task, context):
         return context.postpone(delay=wait) if postpones else await fail(task, context)
 
     queue = make_queue()
-    queue.register(Work, ping, max_concurrent=limit, retry_policy=tries(2, wait))
+    queue.register(Work, ping, retry_policy=tries(2, wait))
     await queue.start()
     await queue.schedule("heartbeat", Work(), every=MINUTE)
 
@@ -282,9 +281,9 @@ async def test_a_long_wait_of_a_schedule_for_a_retry_gets_one_warning(
 
 
 async def test_a_held_run_does_not_stop_its_schedule(make_queue, clock):
-    """S18.3."""
+    """S18.10."""
     queue = make_queue()
-    queue.register(Work, fail, max_concurrent=1, retry_policy=tries(2, DAY))
+    queue.register(Work, fail, retry_policy=tries(2, DAY))
     await queue.start()
     first = await queue.schedule("hourly", Work(), every=HOUR)
     await advance(queue, clock, 2 * HOUR)
@@ -297,9 +296,9 @@ async def test_a_held_run_does_not_stop_its_schedule(make_queue, clock):
 
 
 async def test_the_wait_of_a_run_for_an_earlier_one_counts_as_ready_age(make_queue, clock):
-    """S15.4, S18.3."""
+    """S15.4, S18.10."""
     queue = make_queue()
-    queue.register(Work, fail, max_concurrent=1, retry_policy=tries(2, DAY))
+    queue.register(Work, fail, retry_policy=tries(2, DAY))
     await queue.start()
     await queue.schedule("hourly", Work(), every=HOUR)
 
@@ -308,12 +307,11 @@ async def test_the_wait_of_a_run_for_an_earlier_one_counts_as_ready_age(make_que
     assert (await queue.health()).oldest_ready_age == 5 * MINUTE
 
 
-@pytest.mark.parametrize(("limit", "hours"), [(1, [1, 1, 2, 5]), (None, [1, 2, 3, 4, 1, 5])])
-async def test_the_next_run_waits_for_the_retry_of_an_earlier_one(make_queue, clock, limit, hours):
-    """S18.3: only under ``max_concurrent=1``, and only the runs of that schedule wait."""
+async def test_the_next_run_waits_for_the_retry_of_an_earlier_one(make_queue, clock):
+    """S18.10: only the runs of that schedule wait."""
     log = defaultdict(list)
 
-    @task(max_concurrent=limit, retry_policy=tries(2, 3.5 * HOUR))
+    @task(retry_policy=tries(2, 3.5 * HOUR))
     async def publish(name: str, hour: float) -> None:
         log[name].append(hour)
         if name == "prices" and len(log[name]) == 1:
@@ -327,13 +325,11 @@ async def test_the_next_run_waits_for_the_retry_of_an_earlier_one(make_queue, cl
         for _ in range(6):
             await advance(queue, clock, timedelta(minutes=30))
         planned = next(one for one in await queue.schedules() if one.name == "prices")
-        assert (
-            "waits for an earlier run of its schedule" in str(await queue.explain(planned.task_id))
-        ) == bool(limit)
+        assert "waits for an earlier run of its schedule" in str(await queue.explain(planned.task_id))
         for _ in range(4):
             await advance(queue, clock, timedelta(minutes=30))
 
-    assert log == {"prices": hours, "prices@home": [1, 2, 3, 4, 5]}
+    assert log == {"prices": [1, 1, 2, 3, 4, 5], "prices@home": [1, 2, 3, 4, 5]}
 
 
 @pytest.mark.parametrize("uses_attempts", [False, True])

@@ -61,13 +61,13 @@ async def test_a_function_makes_the_task_of_the_new_time(queue, clock, notes):
     """S12.5, S18.7: it gets the time that the run has now."""
     queue.register(Work, notes)
     await queue.schedule("hourly", lambda at: Work((at - FAKE_START) // HOUR), every=HOUR)
-    clock.set(FAKE_START + YEAR)
+    clock.set(FAKE_START + 5 * HOUR)
     await run_all(queue)
     await queue.stop()
     clock.set(FAKE_START)
     await queue.start()
     await advance(queue, clock, HOUR)
-    assert notes.ran[1:] == [(1.0, 1)]
+    assert notes.ran[5:] == [(1.0, 1)]
 
 
 @memory_only

@@ -10,12 +10,10 @@ from durable_queue import (
     MemoryQueueStorage,
     PayloadError,
     QueueInUseError,
-    TaskStatus,
     UnknownTaskTypeError,
     task,
 )
-from durable_queue._core.engine.queue_base import engine_of
-from durable_queue.testing import FAKE_START, WRITES, advance, run_until_idle, simulate
+from durable_queue.testing import FAKE_START, advance, simulate
 from tests.core.engine.common import (
     DAY,
     HOUR,
@@ -29,12 +27,10 @@ from tests.core.engine.common import (
     pending,
     registered,
     run_all,
-    settle,
     tries,
 )
 from tests.core.engine.handlers import Counting, fail, succeed
 from tests.helpers.support import Anything, Other, Work, assert_untouched
-from tests.helpers.waiting import eventually
 
 
 @pytest.fixture
@@ -147,14 +143,14 @@ async def test_another_rule_begins_anew(queue, clock, notes, hourly):
 
 
 async def test_missed_runs_are_made_up_for_by_one(queue, make_queue, clock, notes, hourly):
-    """S18.3: after a downtime the first missed run is run, and the next one is the first time after now."""
+    """S18.3: a fixed call runs once after a downtime, under the latest missed time."""
     await queue.close()
     clock.advance(5.25 * HOUR)
     queue = make_queue(work=notes)
     await queue.schedule("hourly", Work(1), every=HOUR)
     await run_all(queue)
     assert notes.ran == [(5.25, 1)]
-    assert notes.keys == ["hourly@2030-01-01T01:00:00.000000+00:00"]
+    assert notes.keys == ["hourly@2030-01-01T05:00:00.000000+00:00"]
     assert await next_times(queue) == {"hourly": 6.0}
 
 
@@ -168,31 +164,6 @@ async def test_a_clock_that_is_set_back_repeats_no_time(queue, clock, notes, hou
     clock.set(FAKE_START + 9.5 * HOUR)
     await advance(queue, clock, HOUR)
     assert notes.ran == [(1.0, 1), (9.5, 1), (10.0, 1)]
-
-
-@pytest.mark.parametrize(("most", "running", "ready"), [(None, 2, 0), (1, 1, 1)])
-async def test_long_runs_overlap_unless_limited(make_queue, clock, handler, most, running, ready):
-    """S18.3: with `max_concurrent=1` one run waits for the one before, and what comes meanwhile is left out."""
-    queue = make_queue(max_concurrent_tasks=2)
-    queue.register(Work, handler, max_concurrent=most)
-    await queue.schedule("job", Work(), every=MINUTE)
-    await queue.start()
-    clock.advance(MINUTE)
-    await handler.began.wait()
-    handler.began.clear()
-
-    clock.advance(MINUTE + SECOND)
-    if most is None:
-        await handler.began.wait()
-
-    assert len(await queue.get_tasks(status=TaskStatus.RUNNING)) == running
-    [run] = await pending(queue)
-    assert (run.next_attempt_at < clock.now()) == bool(ready)
-    clock.advance(5 * MINUTE)
-    handler.released.set()
-    await queue.drain()
-    assert handler.starts == 3 - ready
-    assert await next_times(queue) == {"job": 8 / 60}
 
 
 @memory_only
@@ -330,23 +301,6 @@ async def test_a_missed_time_that_has_not_expired_runs_after_an_expired_one(
 
 
 @memory_only
-@pytest.mark.parametrize("times", [{"every": HOUR}, {"cron": "0 * * * *"}], ids=["every", "cron"])
-@pytest.mark.parametrize(("back_at", "made_up"), [(5.5, 1), (13, 13), (20.5, 20)])
-async def test_only_one_of_several_unexpired_times_is_made_up_for(
-    queue, clock, notes, times, back_at, made_up
-):
-    """S18.3: the first, or else the latest. Behind a backlog, the runs of the times in between would all expire."""
-    queue.register(Work, notes)
-    await queue.schedule("hourly", Work(1), expires_in=12 * HOUR, **times)
-    clock.advance(back_at * HOUR)
-
-    await run_all(queue)
-
-    assert notes.keys == [f"hourly@2030-01-01T{made_up:02}:00:00.000000+00:00"]
-    assert await next_times(queue) == {"hourly": int(back_at) + 1}
-
-
-@memory_only
 async def test_a_cancelled_run_is_not_made_up_for(queue, clock, notes):
     """S18.3, S18.6: it would have expired at the start."""
     queue.register(Work, notes)
@@ -357,55 +311,6 @@ async def test_a_cancelled_run_is_not_made_up_for(queue, clock, notes):
     await run_all(queue)
 
     assert (notes.ran, await next_times(queue)) == ([], {"daily": 96.0})
-
-
-@pytest.fixture
-async def after_three_days(make_queue, flaky, clock, notes):
-    """A queue that has just started, and has found the first run of a daily schedule expired."""
-    await declare_daily(make_queue(work=notes))
-    clock.advance(3 * DAY + HOUR)
-    queue = make_queue(storage=flaky, work=notes)
-    await queue.start()
-    await eventually(lambda: engine_of(queue).writer.is_idle)
-    assert (await queue.counts())["cancelled"] == 1
-    return queue
-
-
-async def declare_daily(queue):
-    await queue.schedule("daily", lambda at: Work(at.day), every=DAY, expires_in=12 * HOUR)
-
-
-async def test_the_run_that_makes_up_waits_a_second_for_its_function(after_three_days, clock, notes):
-    """S18.3, S18.7: without the function, it would have the day of the expired run."""
-    await declare_daily(after_three_days)
-
-    clock.advance(SECOND)
-
-    assert [day for _, day in await eventually(lambda: notes.ran)] == [4]
-
-
-@pytest.mark.parametrize("grace", [None, 0])
-async def test_a_program_that_ends_at_once_leaves_the_missed_time_to_the_next(
-    after_three_days, make_queue, notes, grace
-):
-    """S18.3."""
-    await declare_daily(after_three_days)
-    await after_three_days.close(grace=grace)
-    assert notes.ran == []
-
-    await run_all(make_queue(work=notes))
-
-    assert notes.ran == [(73.0, 4)]
-
-
-@memory_only
-async def test_a_stop_ends_although_it_cannot_store_the_missed_time(after_three_days, flaky):
-    """S18.3."""
-    flaky.fail(WRITES)
-
-    await after_three_days.stop()
-
-    assert await next_times(after_three_days) == {"daily": 96.0}
 
 
 def test_work_until_done_makes_up_for_a_time_at_once():
@@ -423,79 +328,13 @@ def test_work_until_done_makes_up_for_a_time_at_once():
 
 
 @memory_only
-async def test_a_time_for_which_the_function_raises_is_not_made_up_for(
-    after_three_days, clock, notes, caplog
-):
-    """S18.3, S18.7: the run would otherwise have the next day's call, which would then run twice."""
-    calls = {5: Work(5), 6: Work(6)}
-    await after_three_days.schedule("daily", lambda at: calls[at.day], every=DAY, expires_in=12 * HOUR)
-
-    await advance(after_three_days, clock, DAY)
-
-    assert notes.ran == [(96.0, 5)]
-    assert caplog.messages == [
-        "schedule 'daily' does not make up for its latest missed time, because its function has raised KeyError"
-    ]
-
-
-def test_run_until_idle_makes_up_for_a_time_in_a_simulation_too():
-    """S18.3."""
-    with simulate() as clock, BlockingQueue(MemoryQueueStorage(), start=False) as queue:
-        queue.register(Work, succeed)
-        queue.schedule("daily", Work(), every=DAY, expires_in=12 * HOUR)
-        clock.advance(3 * DAY + HOUR)
-        queue.start()
-
-        run_until_idle(queue)
-
-        assert queue.counts()["completed"] == 1
-
-
-def test_a_paused_queue_in_a_simulation_waits_a_second_before_it_makes_up():
-    """S18.3: outside a simulation, `advance` does not drain a paused queue."""
-    with simulate() as clock, BlockingQueue(MemoryQueueStorage(), start=False) as queue:
-        queue.register(Work, succeed)
-        queue.schedule("daily", Work(), every=DAY, expires_in=12 * HOUR)
-        clock.advance(3 * DAY + HOUR)
-        queue.start(paused=True)
-
-        advance(queue, clock, SECOND / 2)
-        assert [run.next_attempt_at for run in queue.get_tasks(status="pending")] == [FAKE_START + 4 * DAY]
-        advance(queue, clock, SECOND)
-        assert [run.next_attempt_at for run in queue.get_tasks(status="pending")] == [FAKE_START + 3 * DAY]
-
-
-@memory_only
-async def test_the_run_that_makes_up_survives_a_failed_write(after_three_days, flaky, clock, notes):
-    """S18.3, S10.1."""
-    await declare_daily(after_three_days)
-    flaky.fail(WRITES)
-
-    clock.advance(SECOND)
-    await settle()
-    assert notes.ran == []
-    clock.advance(SECOND)
-
-    assert [day for _, day in await eventually(lambda: notes.ran)] == [4]
-
-
-@memory_only
-async def test_a_schedule_that_is_changed_at_the_start_makes_up_for_nothing(after_three_days, notes):
-    """S18.2, S18.3."""
-    await after_three_days.schedule("daily", Work(), every=2 * DAY, expires_in=2 * DAY)
-
-    await after_three_days.drain()
-
-    assert notes.ran == []
-
-
-@memory_only
-async def test_expires_in_of_a_scheduled_call_is_sent_to_schedule(queue):
+@pytest.mark.parametrize("limit", ["expires_in", "try_for"])
+async def test_a_limit_of_a_scheduled_call_is_sent_to_schedule(queue, limit):
     """A function around the call would count the time from its own late start."""
     function = task(lambda: None, type="nothing")
     queue.register(function)
-    with pytest.raises(ValueError, match="give expires_in= to schedule"):
-        await queue.schedule("daily", function.bind().options(expires_in=HOUR), every=DAY)
+    with pytest.raises(ValueError, match=f"give {limit}= to schedule"):
+        await queue.schedule("daily", function.bind().options(**{limit: HOUR}), every=DAY)
 
 
 async def test_a_run_that_is_put_back_is_not_planned_twice(make_queue, clock, handler, notes):
@@ -550,7 +389,7 @@ async def test_holding_the_next_run_holds_the_schedule(queue, clock, notes, hour
 
 
 async def test_a_function_makes_the_task_of_each_planned_time(make_queue, clock, notes):
-    """S18.7: it is called with the time of the run; a program that has not told one repeats the last payload."""
+    """S18.7: it is called with the time of the run; a program that has not passed it parks the next."""
 
     def report(at):
         return Anything((at - FAKE_START) / HOUR)
@@ -565,22 +404,16 @@ async def test_a_function_makes_the_task_of_each_planned_time(make_queue, clock,
     queue.register(Anything, notes)
     await queue.start()
     await advance(queue, clock, 2 * HOUR)
-    assert notes.ran == [(1.0, 1.0), (2.0, 2.0), (3.0, 3.0), (4.0, 3.0)]
+    assert notes.ran == [(1.0, 1.0), (2.0, 2.0), (3.0, 3.0)]
+    [parked] = await pending(queue)
+    assert "this program has not passed" in str(await queue.explain(parked.id))
 
     await queue.schedule("hourly", report, every=HOUR)
     await advance(queue, clock, HOUR)
     await queue.schedule("hourly", Anything("fixed"), every=HOUR)
     await advance(queue, clock, 2 * HOUR)
 
-    assert notes.ran[4:] == [(5.0, 5.0), (6.0, "fixed"), (7.0, "fixed")]
-
-
-async def test_a_function_that_raises_costs_neither_the_run_nor_the_schedule(queue, clock, notes, unmade):
-    """S18.7: the run that is due runs, the next one repeats its payload and says why."""
-    assert_task(unmade, "pending", error_type="OSError", error="no such day")
-    await advance(queue, clock, 2 * HOUR)
-    assert notes.ran == [(1.0, 1.0), (2.0, 1.0), (3.0, 3.0)]
-    assert (await pending(queue))[0].last_failure is None
+    assert notes.ran[3:] == [(4.0, 4.0), (5.0, 5.0), (6.0, "fixed"), (7.0, "fixed")]
 
 
 @memory_only
@@ -596,7 +429,8 @@ async def test_a_function_that_raises_no_ordinary_error_stops_nothing(queue, clo
     await queue.schedule("hourly", report, every=HOUR)
     await queue.start()
     await advance(queue, clock, 2 * HOUR)
-    assert notes.ran == [(1.0, "first"), (2.0, "first")]
+    assert notes.ran == [(1.0, "first")]
+    assert len(await queue.dead_letters()) == 1
     with pytest.raises(RuntimeError, match="raised CancelledError"):
         await queue.schedule("daily", report, every=24 * HOUR)
 

@@ -28,7 +28,9 @@ def get_queue():
     in_tests = sys.argv[1:2] == ["test"] or "pytest_django" in sys.modules
     storage = MemoryQueueStorage() if in_tests else SqliteQueueStorage(settings.BASE_DIR / "queue.db")
     daily = Recurring("sessions", tasks.clear_sessions.bind(), every=timedelta(days=1))
-    return BlockingQueue(storage, tasks=tasks, schedules=[daily], standby=True, middleware=[close_connections])
+    return BlockingQueue(
+        storage, tasks=tasks, schedules=[daily], standby=True, middleware=[close_connections]
+    )
 
 
 def start_once(**_):

@@ -1,0 +1,266 @@
+"""Which missed times of a schedule get a run, and with which call (S18.3, S18.7)."""
+
+import math
+from datetime import timedelta
+
+import pytest
+
+from durable_queue import Recurring
+from durable_queue._core.rules.missed_times import MOST_MISSED
+from durable_queue.testing import FAKE_START, WRITES, advance
+from tests.core.engine.common import (
+    DAY,
+    HOUR,
+    MINUTE,
+    SECOND,
+    assert_task,
+    atomic_only,
+    memory_only,
+    next_times,
+    pending,
+    run_all,
+    tries,
+)
+from tests.core.engine.handlers import fail
+from tests.encryption.support import old
+from tests.helpers.support import Work
+
+DAILY = pytest.mark.parametrize("times", [{"every": DAY}, {"cron": "0 0 * * *"}], ids=["every", "cron"])
+
+
+def of_day(at):
+    return Work(at.day)
+
+
+def days_and_keys(notes):
+    """Return the number of each call, and the day in its idempotency key."""
+    return [
+        (number, int(key.partition("T")[0][-2:]))
+        for (_, number), key in zip(notes.ran, notes.keys, strict=True)
+    ]
+
+
+@pytest.fixture
+def come_back(make_queue, clock, notes):
+    """Stores a schedule, switches the computer off for a while, and returns the next program's queue."""
+
+    async def run(call, after, handler=notes, queue_options=None, **options):
+        def program():
+            schedules = [Recurring("job", call, **options)]
+            return make_queue(
+                work=handler, schedules=schedules, max_concurrent_tasks=3, **queue_options or {}
+            )
+
+        async with program():
+            pass
+        clock.advance(after)
+        return program()
+
+    return run
+
+
+@DAILY
+async def test_each_missed_call_runs_in_order(come_back, notes, times):
+    """S18.3."""
+    queue = await come_back(of_day, 4 * DAY + HOUR, **times)
+
+    await run_all(queue)
+
+    assert days_and_keys(notes) == [(2, 2), (3, 3), (4, 4), (5, 5)]
+    assert await next_times(queue) == {"job": 5 * 24}
+
+
+@DAILY
+@pytest.mark.parametrize(
+    ("call", "runs"),
+    [
+        (Work(7), [(7, 7)]),
+        (lambda at: Work(at.day // 3), [(0, 2), (1, 5), (2, 7)]),
+        (lambda at: Work(at.day % 2), [(0, 6), (1, 7)]),
+    ],
+    ids=["fixed", "in a row", "in turns"],
+)
+async def test_equal_calls_run_once_under_the_latest_time(come_back, notes, times, call, runs):
+    """S18.3."""
+    await run_all(await come_back(call, 6 * DAY + HOUR, **times))
+
+    assert days_and_keys(notes) == runs
+
+
+@DAILY
+@pytest.mark.parametrize("limit", ["expires_in", "try_for"])
+async def test_a_limit_bounds_how_far_back_runs_are_made_up(come_back, notes, times, limit):
+    """S18.3: only the stored run leaves a dead letter."""
+    queue = await come_back(of_day, 9 * DAY + HOUR, **times, **{limit: 2 * DAY})
+
+    await run_all(queue)
+
+    assert days_and_keys(notes) == [(9, 9), (10, 10)]
+    assert len(await queue.dead_letters()) == 1
+
+
+async def test_try_for_ends_the_retries_of_each_run(come_back, clock):
+    """S18.3, S8.4: so that the next run does not wait for ever."""
+    queue = await come_back(
+        Work(), HOUR, fail, every=HOUR, try_for=30 * MINUTE, retry_policy=tries(math.inf, 7 * MINUTE)
+    )
+    await queue.start()
+
+    await advance(queue, clock, 2 * HOUR - MINUTE)
+
+    assert [one.task.try_until for one in await queue.dead_letters()] == [
+        FAKE_START + hours * HOUR for hours in (1.5, 2.5)
+    ]
+
+
+@memory_only
+@pytest.mark.medium
+@pytest.mark.parametrize(("times", "step"), [({"every": SECOND}, SECOND), ({"cron": "* * * * *"}, MINUTE)])
+async def test_a_year_of_missed_times_asks_the_function_only_about_the_latest(
+    come_back, clock, notes, caplog, times, step
+):
+    """S18.3."""
+    asked = []
+
+    def hundreds(at):
+        asked.append(at)
+        return Work((at - FAKE_START) // (100 * step))
+
+    await run_all(await come_back(hundreds, 365 * DAY, **times))
+
+    assert len(asked) < MOST_MISSED + 20
+    assert len(notes.ran) == 11
+    first_kept = f"{clock.now() - (MOST_MISSED - 1) * step:%Y-%m-%d %H:%M:%S} UTC"
+    [line] = caplog.messages
+    assert line.endswith(f"those from {FAKE_START + step:%Y-%m-%d %H:%M:%S} UTC until before {first_kept}")
+
+
+@memory_only
+async def test_a_year_of_a_fixed_call_is_one_run_without_a_word(come_back, notes, caplog):
+    """S18.3."""
+    await run_all(await come_back(Work(), 365 * DAY, every=timedelta(milliseconds=1)))
+
+    assert (notes.keys, caplog.messages) == (["job@2031-01-01T00:00:00.000000+00:00"], [])
+
+
+@pytest.mark.parametrize("call", [of_day, Work(4)], ids=["function", "fixed"])
+async def test_a_failed_write_neither_loses_nor_repeats_a_missed_run(come_back, flaky, clock, notes, call):
+    """S18.3, S10.1."""
+    queue = await come_back(call, 3 * DAY, queue_options={"storage": flaky}, every=DAY)
+    await queue.start(paused=True)
+    flaky.fail(WRITES)
+    await queue.resume()
+
+    await advance(queue, clock, MINUTE)
+
+    assert days_and_keys(notes) == ([(2, 2), (3, 3), (4, 4)] if call is of_day else [(4, 4)])
+
+
+@atomic_only
+async def test_a_function_that_is_passed_after_the_start_misses_no_day(make_queue, clock, notes):
+    """S18.7: the stored run starts before the queue has the function."""
+    await make_queue(work=notes).schedule("job", of_day, every=DAY)
+    clock.advance(3 * DAY)
+    queue = make_queue(work=notes)
+    await run_all(queue)
+    assert days_and_keys(notes) == [(2, 2)]
+
+    await queue.schedule("job", of_day, every=DAY)
+    await queue.drain()
+
+    assert days_and_keys(notes) == [(2, 2), (3, 3), (4, 4)]
+
+
+@atomic_only
+@pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
+async def test_a_run_that_another_program_skips_does_not_hand_on_its_call(
+    come_back, make_queue, clock, notes, keys
+):
+    """S18.7: that program has neither the function nor the key."""
+    queue = await come_back(of_day, HOUR, queue_options={"encryption": keys}, every=DAY)
+    [planned] = await queue.schedules()
+    await make_queue().cancel(planned.task_id)
+
+    await queue.start()
+    await advance(queue, clock, 2 * DAY)
+
+    assert days_and_keys(notes) == [(3, 3)]
+
+
+class Prices:
+    """The function of a schedule, which raises for some days."""
+
+    def __init__(self, *missing):
+        self.missing = set(missing)
+
+    def __call__(self, at):
+        if at.day in self.missing:
+            raise ConnectionError("no prices")
+        return Work(at.day)
+
+
+@atomic_only
+@pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
+async def test_a_run_fails_if_its_function_raises_and_a_retry_asks_again(come_back, clock, notes, keys):
+    """S18.7."""
+    prices = Prices(3)
+    queue = await come_back(prices, HOUR, queue_options={"encryption": keys}, every=DAY)
+    await queue.start()
+    await advance(queue, clock, 3 * DAY)
+    [letter] = await queue.dead_letters()
+    assert_task(letter.task, "failed", error_type="ConnectionError", error="no prices")
+
+    await queue.retry(letter.task.id)
+    assert_task(await queue.wait(letter.task.id), "failed")
+    prices.missing.clear()
+    await queue.retry(letter.task.id)
+    await queue.drain()
+
+    assert days_and_keys(notes) == [(2, 2), (4, 4), (3, 3)]
+    assert len(await pending(queue)) == 1
+
+
+@memory_only
+async def test_an_error_that_is_over_when_the_run_is_due_fails_nothing(come_back, clock, notes):
+    """S18.7: the function is first asked a day ahead."""
+    prices = Prices(3)
+    queue = await come_back(prices, DAY, every=DAY)
+    await run_all(queue)
+    prices.missing.clear()
+
+    await advance(queue, clock, DAY)
+
+    assert days_and_keys(notes) == [(2, 2), (3, 3)]
+
+
+@memory_only
+async def test_a_function_that_raises_for_the_stored_time_does_not_keep_the_program_from_starting(
+    come_back, notes
+):
+    """S18.7."""
+    prices = Prices()
+    queue = await come_back(prices, 2 * DAY, every=DAY)
+    prices.missing.add(2)
+
+    await run_all(queue)
+
+    assert (days_and_keys(notes), len(await queue.dead_letters())) == ([(3, 3)], 1)
+
+
+@memory_only
+async def test_a_retried_run_without_a_call_waits_for_a_program_with_the_function(
+    come_back, make_queue, notes
+):
+    """S18.7."""
+    first = await come_back(Prices(3), 2 * DAY, every=DAY)
+    await run_all(first)
+    [letter] = await first.dead_letters()
+    await first.close()
+    queue = make_queue(work=notes)
+    await queue.retry(letter.task.id)
+    assert (await run_all(queue)).held == 1
+
+    await queue.schedule("job", of_day, every=DAY)
+    await queue.drain()
+
+    assert days_and_keys(notes) == [(2, 2), (3, 3)]
