@@ -9,7 +9,7 @@ hits. The table is a stored format: its modules need not exist, and no new name 
 import sys
 from functools import reduce
 from operator import or_
-from typing import Any
+from typing import Any, get_args
 
 OUR_PACKAGES = ("durable_queue", "durable_queue_sqlite")
 
@@ -102,7 +102,7 @@ def without_later_members(value: Any) -> Any:
         if value is getattr(sys.modules.get(module), name, None):
             if isinstance(value, frozenset):
                 return value.difference(later)
-            return reduce(or_, (member for member in value.__args__ if member.__name__ not in later))
+            return reduce(or_, (member for member in get_args(value) if member.__name__ not in later))
     return value
 
 
