@@ -37,6 +37,23 @@ def test_try_until_ends_the_retries(call, release):
     assert call("this", "limited", "later", "work", "tasks") == [["cancelled", 1, ["the line is down"]]]
 
 
+@pytest.mark.parametrize("declares_first", [True, False])
+def test_schedules_of_0_9_0_go_on_at_their_times_and_make_up_only_what_is_missed_later(call, declares_first):
+    """S18.3, S18.5."""
+    planned = call("0.9.0", "scheduled", "declare", "next_times")
+    first = ("declare", "work") if declares_first else ("work",)
+    assert call("this", "scheduled", "next_times") == planned
+
+    assert call("this", "scheduled", "three_days_later", *first) == [
+        f"{what} at 04 12:00" for what in ("inbox", "log of 1", "noon")
+    ]
+    next_times = call("this", "scheduled", "three_days_later", "declare", "next_times")
+    assert next_times == {"logs": "05 02:00 UTC", "tokyo": "05 03:00 Asia/Tokyo", "inbox": "05 04:00 UTC"}
+    assert call("this", "scheduled", "three_days_later", "three_days_later", "declare", "work") == [
+        f"{what} at 08 00:00" for what in ("inbox", "log of 5", "log of 6", "log of 7", "noon")
+    ]
+
+
 @pytest.mark.parametrize("release", since("0.9.0"))
 def test_a_failure_still_stops_a_strict_order(call, release):
     """S32.10, S32.11, C21.4."""

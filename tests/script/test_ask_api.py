@@ -49,6 +49,13 @@ class Desk:
         assert source.count(old) == 1
         self.tool.write_text(source.replace(old, new), "utf-8")
 
+    def skip_waits(self):
+        """Have the tool run in simulated time, because it takes a server's refusals for over a quarter of an hour."""
+        self.edit(
+            "    main()",
+            "    from durable_queue.testing import simulate\n\n    with simulate():\n        main()",
+        )
+
     def ask_instead(self, question):
         self.edit(self.question, question)
         self.question = question
@@ -186,6 +193,7 @@ def test_a_quota_loses_no_row_and_costs_one_refusal_a_slot(desk):
 def test_the_tool_ends_although_some_rows_are_always_throttled(desk):
     """S14.17: those rows are enough to take every slot."""
     desk.save(TEXTS[:10])
+    desk.skip_waits()
     desk.api.faults = {text: [(429, {"Retry-After": "0.01"})] * 99 for text in TEXTS[:SLOTS]}
     with desk.started() as process:
         desk.finish(process, errors=dict.fromkeys(TEXTS[:SLOTS], "no answer yet, run again"))
@@ -209,6 +217,7 @@ def test_no_row_is_lost_to_a_server_that_throttles(desk, kind, slots):
 
 def test_the_tool_ends_if_the_server_always_asks_for_a_pause(desk):
     """S14.18, S30.22."""
+    desk.skip_waits()
     desk.api.throttle = lambda now: 0.01
     with desk.started() as process:
         _, said = process.communicate()

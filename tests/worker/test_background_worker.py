@@ -45,6 +45,28 @@ def test_after_an_edit_new_tasks_wait_for_the_running_ones_and_get_the_new_code(
     assert caplog.messages == []
 
 
+def test_a_rate_holds_over_six_commands_that_each_start_a_worker(tool):
+    """S14.21: the first two workers end by themselves, and the others are stopped."""
+    tool.edit(
+        "from durable_queue import RateLimit\n"
+        "job = task(type='job', rate_limit=RateLimit(2, per=3600))(job.__wrapped__)"
+    )
+
+    def is_settled(task_id):
+        explanation = tool.queue.explain(task_id)
+        return explanation.status == "completed" or "rate" in [one.kind.value for one in explanation.reasons]
+
+    for number in range(6):
+        subprocess.run([sys.executable, tool.script, "add", str(number)], check=True)
+        until(lambda: is_settled(tool.queue.get_tasks()[-1].id))
+        if number >= 2:
+            assert tool.queue.stop_worker()
+        until(lambda: tool.queue.consumer() is None)
+
+    assert [run.name for run in tool.runs()] == ["0", "1"]
+    assert len({run.pid for run in tool.runs()}) == 2
+
+
 def test_a_worker_whose_files_are_unchanged_goes_on(tool):
     """S13.21."""
     first = tool.stay()

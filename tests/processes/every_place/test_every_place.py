@@ -89,15 +89,15 @@ def test_retry_after_pauses_the_calls_of_its_key(place):
     assert record.next_attempt_at - record.last_failure.failed_at == timedelta(days=365)
 
 
-def test_a_task_that_is_throttled_again_keeps_its_retries_for_ten_pauses(place):
+def test_a_task_that_is_throttled_again_keeps_its_retries_for_thirty_refusals(place):
     """S14.18: no other test has this key, so the count does not concern them."""
     place.register(limit_by=lambda case: "always throttled", retries=1)
     with place.queue.subscribe(TaskStarted) as starts:
         record = place.run(cases.throw, "no pause")
-        assert [next(starts).attempt for _ in range(11)] == [1] + [2] * 10
+        assert [next(starts).attempt for _ in range(31)] == [1] + [2] * 30
 
     assert_task(record, "failed", attempts=2, error_type="RetryAfter")
-    assert record.last_failure.refusals == 11
+    assert record.last_failure.refusals == 31
 
 
 def test_a_failure_keeps_the_traceback_with_its_causes(place):

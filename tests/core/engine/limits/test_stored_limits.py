@@ -19,6 +19,7 @@ from durable_queue.testing import WRITES, advance, crash, simulate
 from tests.core.engine.common import DAY, HOUR, MINUTE, SECOND, atomic_only, memory_only, run_all, statuses
 from tests.core.engine.handlers import hand_off, succeed
 from tests.encryption.support import old
+from tests.helpers.settling import settle
 from tests.helpers.support import Other, Work
 
 TWO_A_DAY = RateLimit(2, per=DAY)
@@ -150,7 +151,9 @@ async def test_a_failed_write_of_a_claim_leaves_one_start(
     await queue.start(paused=True)
     flaky.fail(WRITES, after_commit=after_commit)
     await queue.resume()
-    await advance(queue, clock, MINUTE)
+    await settle()
+    clock.advance(SECOND)
+    await queue.drain()
     await queue.stop()
 
     await restart(Work(1), Work(2), rate_limit=TWO_A_DAY)

@@ -203,11 +203,11 @@ async def test_a_retry_in_an_expired_tree_gives_all_of_it_one_new_limit(make_que
     root = await queue.enqueue(outbox.rename.bind("Milk"), try_for=HOUR, delay=30 * MINUTE)
     await queue.start()
     await advance(queue, clock, DAY)
+    outbox.is_online = True
 
     await queue.retry(next(one.id for one in await queue.get_tasks() if one.type.endswith(retried)))
 
     assert {one.try_until for one in await queue.get_tasks()} == {clock.now() + HOUR}
-    outbox.is_online = True
     assert_task(await queue.wait(root), "completed")
 
 

@@ -6,6 +6,7 @@ from datetime import timedelta
 import pytest
 
 from durable_queue import Recurring
+from durable_queue._core.engine.queue_base import engine_of
 from durable_queue._core.rules.missed_times import MOST_MISSED
 from durable_queue.testing import FAKE_START, WRITES, advance
 from tests.core.engine.common import (
@@ -24,6 +25,7 @@ from tests.core.engine.common import (
 from tests.core.engine.handlers import fail
 from tests.encryption.support import old
 from tests.helpers.support import Work
+from tests.helpers.waiting import eventually
 
 DAILY = pytest.mark.parametrize("times", [{"every": DAY}, {"cron": "0 0 * * *"}], ids=["every", "cron"])
 
@@ -150,8 +152,10 @@ async def test_a_failed_write_neither_loses_nor_repeats_a_missed_run(come_back, 
     await queue.start(paused=True)
     flaky.fail(WRITES)
     await queue.resume()
+    await eventually(lambda: engine_of(queue).faults.is_failing and engine_of(queue).writer.is_idle)
 
-    await advance(queue, clock, MINUTE)
+    clock.advance(SECOND)
+    await queue.drain()
 
     assert days_and_keys(notes) == ([(2, 2), (3, 3), (4, 4)] if call is of_day else [(4, 4)])
 
