@@ -1270,8 +1270,9 @@ class DurableQueue(QueueBase):
         postponed or is waiting for its next attempt stops waiting. If the task has been retried already, and has not
         failed again, the call does nothing.
 
-        A task keeps a limit of `try_for` or `expires_in` that is still ahead. If the limit has passed, the task and its
-        tree get the same length of time again. A task with `in_order` keeps its place.
+        A task keeps a limit of `try_for` that is still ahead. If the limit has passed, the task and its tree get the
+        same length of time again. The same holds for the `expires_in` of a task that has not started. A task with
+        `in_order` keeps its place.
 
         A task cannot be retried while an active task has its key. The exception is a parent whose key an earlier task
         has. That parent is retried, and waits for the earlier task.

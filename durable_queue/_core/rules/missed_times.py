@@ -62,9 +62,9 @@ def time_to_run(
     """
     if not rule.makes_up or first > now or rule.next_after(first, first) > now:
         return first
-    if not rule.has_function:
-        return _latest_times(rule, first, now, 1)[0]
-    return first if function is None else function.first_wanted(rule, first, now)
+    if function is not None:
+        return function.first_wanted(rule, first, now)
+    return first if rule.has_function else _latest_times(rule, first, now, 1)[0]
 
 
 def _latest_times(rule: ScheduleRule, first: datetime, now: datetime, most: int) -> list[datetime]:

@@ -46,14 +46,28 @@ def at_time(run: StoredTask, rule: ScheduleRule, at: datetime, limits: RunLimits
     return changed(run, schedule=rule, next_attempt_at=at, idempotency_key=key, **limits.fields(at))
 
 
-def schedule_of(run: StoredTask) -> str:
+def schedule_name_of(run: StoredTask) -> str:
     """Return the name of the schedule that a member of `GROUP` belongs to."""
     return (run.idempotency_key or "").rpartition("@")[0]
 
 
 def time_of(run: StoredTask) -> datetime:
-    """Return the time that a member of `GROUP` was planned for. An extra run has its id after that."""
-    return datetime.fromisoformat((run.idempotency_key or "").rpartition("@")[2].partition("/")[0])
+    """Return the time that a member of `GROUP` was planned for."""
+    return _time_in(run.idempotency_key or "")
+
+
+def is_of_later_run(task: StoredTask, than: datetime) -> bool:
+    """Whether a task is a run that was planned for after an instant, or has inherited its group from one (S23.3)."""
+    key = task.idempotency_key if task.group == GROUP else task.group if task.inherits_group else None
+    try:
+        return key is not None and "@" in key and _time_in(key) > than
+    except TypeError, ValueError:
+        return False
+
+
+def _time_in(key: str) -> datetime:
+    # The key of an extra run has its id after the time.
+    return datetime.fromisoformat(key.rpartition("@")[2].partition("/")[0])
 
 
 def with_call(run: StoredTask, call: StoredTask) -> StoredTask:

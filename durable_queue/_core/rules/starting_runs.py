@@ -11,7 +11,7 @@ from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.failures import failure_of, parked_failure
 from durable_queue._core.rules.missed_times import ScheduleFunction, time_to_run
 from durable_queue._core.rules.outcomes import Failed
-from durable_queue._core.rules.runs import has_same_call, schedule_of, time_of, with_call
+from durable_queue._core.rules.runs import has_same_call, schedule_name_of, time_of, with_call
 from durable_queue._core.rules.scheduling import moved
 from durable_queue._core.rules.transaction import Transaction
 
@@ -29,7 +29,7 @@ async def prepare_run(
         None if the transaction has parked or failed the run, or has given it another call. That call has other limits,
         so only the next search may claim it.
     """
-    run, function = ready, functions.get(schedule_of(ready))
+    run, function = ready, functions.get(schedule_name_of(ready))
     if run.is_encrypted:
         return run
     if run.schedule is not None and run.next_attempt_at is not None:

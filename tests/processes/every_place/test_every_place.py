@@ -5,7 +5,7 @@ from functools import partial, wraps
 
 import pytest
 
-from durable_queue import DeadReason, TaskCompleted, TaskProgress, TaskStarted
+from durable_queue import DeadReason, RateLimit, ReasonKind, TaskCompleted, TaskProgress, TaskStarted
 from tests.core.engine.common import CANCEL, FAIL, HOUR, NOW, RUN, assert_task, tries
 from tests.helpers.waiting import until
 from tests.processes.every_place import cases
@@ -98,6 +98,21 @@ def test_a_task_that_is_throttled_again_keeps_its_retries_for_thirty_refusals(pl
 
     assert_task(record, "failed", attempts=2, error_type="RetryAfter")
     assert record.last_failure.refusals == 31
+
+
+def test_a_call_is_stored_as_a_start_of_its_rate(place):
+    """S14.21: the rate is registered anew, and the queue then knows only what it has stored."""
+    options = {"limit_by": lambda case: "rated", "rate_limit": RateLimit(1, per=HOUR)}
+    place.register(**options)
+    assert_task(place.run(cases.swap_tenant), "completed")
+    place.register()
+    place.queue.stop()
+    place.queue.start()
+    place.register(**options)
+
+    [reason] = place.queue.explain(place.enqueue(cases.swap_tenant)).reasons
+
+    assert reason.kind is ReasonKind.RATE
 
 
 def test_a_failure_keeps_the_traceback_with_its_causes(place):

@@ -8,7 +8,7 @@ from durable_queue._core.rules.transaction import Transaction
 
 async def end_pause_for(limiter: Limiter, tx: Transaction, task_id: str) -> Owner | None:
     """Put the end of a task's pause into a transaction. Once that is stored, pass the answer to `Limiter.end_pause`."""
-    await limiter.load_notes(tx.storage)
+    await limiter.load_notes(tx.storage, only_pauses=True)
     if limiter.pauses is None or not (pauses := limiter.pauses.current()):
         return None
     owner = next((owner for owner, pause in pauses.items() if task_id in pause.asked_by), None)

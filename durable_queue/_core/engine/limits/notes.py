@@ -77,8 +77,10 @@ class Notes:
         self._of_claims: dict[str, str] = {}
         self._last_number = 0
 
-    def load(self, texts: Mapping[str, str]) -> None:
-        """Replace all notes with the stored ones."""
+    def load(self, texts: Mapping[str, str], *, only_pauses: bool) -> None:
+        """Replace all notes with the stored ones, or with the pauses among those."""
+        if only_pauses:
+            texts = {name: text for name, text in texts.items() if not name.isdecimal()}
         self.is_used = True
         self._notes, self._ends, self._of_claims = {}, [], {}
         self._unwritten, self._offered = set(), set()

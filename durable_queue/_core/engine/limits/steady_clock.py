@@ -35,7 +35,7 @@ class SteadyClock:
         self._following = threading.Lock()
 
     def now(self) -> int:
-        """Return the steady time; safe to call from any thread."""
+        """Return the steady time, after following any jump of the wall clock; safe to call from any thread."""
         wall, monotonic = to_micros(self._clock.now()), self._monotonic()
         if self._lead is None or abs(wall - monotonic - self._lead) >= _SMALLEST_JUMP:
             self._follow_jump()

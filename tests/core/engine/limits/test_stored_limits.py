@@ -10,17 +10,18 @@ from durable_queue import (
     ManualGate,
     MemoryQueueStorage,
     RateLimit,
+    Recurring,
     RetryAfter,
     batched,
     task,
 )
 from durable_queue.storage import Capability, ForwardingStorage, SetLimitNotes
 from durable_queue.testing import WRITES, advance, crash, simulate
-from tests.core.engine.common import DAY, HOUR, MINUTE, SECOND, atomic_only, memory_only, run_all, statuses
+from tests.core.engine.common import DAY, HOUR, MINUTE, SECOND, atomic_only, memory_only, run_all
 from tests.core.engine.handlers import hand_off, succeed
 from tests.encryption.support import old
 from tests.helpers.settling import settle
-from tests.helpers.support import Other, Work
+from tests.helpers.support import Work
 
 TWO_A_DAY = RateLimit(2, per=DAY)
 
@@ -374,19 +375,28 @@ def test_drain_with_retries_waits_for_a_rate(options):
         assert queue.drain(retries=True).scheduled == 0
 
 
-@memory_only
-async def test_drain_with_retries_waits_for_no_gate_and_no_schedule(make_queue, clock):
+@pytest.mark.parametrize("has_children", [False, True])
+def test_drain_with_retries_waits_for_no_gate_and_no_later_run(has_children):
     """S14.8: both would keep it for ever."""
     gate = ManualGate()
-    queue = make_queue(gates={"net": gate})
-    queue.register(Work, succeed, rate_limit=RateLimit(1, per=DAY), requires=["net"])
-    queue.register(Other, succeed, rate_limit=RateLimit(1, per=DAY))
-    ids = await queue.enqueue_all([Work(0), Work(1)])
-    await queue.schedule("often", Other(), every=MINUTE)
-    await queue.start()
-    await advance(queue, clock, 5 * MINUTE)
-    gate.close()
 
-    await asyncio.wait_for(queue.drain(retries=True), 5)
+    @task(rate_limit=RateLimit(1, per=DAY), requires=["net"])
+    def upload() -> None: ...
 
-    assert await statuses(queue, ids) == ["completed", "pending"]
+    @task(rate_limit=RateLimit(1, per=HOUR))
+    def poll() -> None: ...
+
+    @task
+    def poll_both() -> list[None]:
+        return [poll.bind().output, poll.bind().output]
+
+    often = Recurring("often", (poll_both if has_children else poll).bind(), every=MINUTE)
+    options = {"tasks": [upload, poll, poll_both], "schedules": [often], "gates": {"net": gate}}
+    with simulate() as clock, BlockingQueue(MemoryQueueStorage(), **options) as queue:
+        _, gated = queue.enqueue_all([upload.bind(), upload.bind()])
+        advance(queue, clock, 5 * MINUTE)
+        gate.close()
+
+        queue.drain(retries=True)
+
+        assert (clock.monotonic(), queue.get_task(gated).status) == (3660, "pending")

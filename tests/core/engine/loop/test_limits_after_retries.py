@@ -212,6 +212,29 @@ async def test_a_retry_in_an_expired_tree_gives_all_of_it_one_new_limit(make_que
 
 
 @atomic_only
+async def test_a_parent_expires_again_after_its_children_were_retried_one_by_one(make_queue, clock):
+    """S8.6, S8.7: each retry counts from its own time."""
+    outbox = Outbox()
+
+    @task
+    async def rename_both() -> list[list[None]]:
+        return [outbox.rename.bind(title).output for title in ("Milk", "Tea")]
+
+    queue = make_queue(tasks=[*outbox.tasks, rename_both])
+    root = await queue.enqueue(rename_both.bind(), try_for=HOUR)
+    await queue.start()
+    await advance(queue, clock, DAY)
+
+    for leaf in [one for one in await queue.get_tasks() if one.children is None]:
+        await queue.retry(leaf.id)
+        await advance(queue, clock, MINUTE)
+    assert_task(await queue.get_task(root), "waiting")
+    await advance(queue, clock, DAY)
+
+    assert_task(await queue.get_task(root), "cancelled", error_type="TaskExpiredError")
+
+
+@atomic_only
 async def test_other_work_starts_between_the_expiries_of_a_long_order(make_queue, clock):
     """S8.9: the task behind them runs too."""
     queue = make_queue(other=succeed, gates={"net": ManualGate(is_open=False)})

@@ -71,6 +71,22 @@ async def test_a_standby_stores_its_list_when_it_takes_over(make_queue, clock):
     assert list(await next_times(new)) == ["new"]
 
 
+@with_mailbox
+async def test_a_standby_with_a_function_takes_over_a_fixed_call(make_queue, clock, notes):
+    """S18.7: only the run that is planned already has the old call."""
+    old = make_queue(work=succeed, schedules=daily("job"))
+    await old.start()
+    new = make_queue(work=notes, standby=True)
+    await new.start()
+    await new.schedule("job", lambda at: Work(at.day), every=DAY)
+
+    await old.close()
+    await eventually(lambda: clock.advance(SECOND) or new.run_state is RunState.RUNNING)
+    await advance(new, clock, 3 * DAY)
+
+    assert [day for _, day in notes.ran] == [0, 3, 4]
+
+
 @memory_only
 @pytest.mark.parametrize("standby", [False, True])
 async def test_a_wrong_call_fails_the_start_and_changes_nothing(make_queue, standby):
@@ -104,20 +120,42 @@ def test_a_wrong_list_is_refused_at_once(schedules, error, message):
 
 
 @pytest.fixture
-def in_los_angeles(monkeypatch):
-    with monkeypatch.context() as patch:
-        patch.setenv("TZ", "PST8PDT")
+def fly_to(monkeypatch):
+    """Changes the time zone of this process."""
+
+    def fly(zone):
+        patch.setenv("TZ", zone)
         time.tzset()
-        yield
+
+    with monkeypatch.context() as patch:
+        yield fly
     time.tzset()
 
 
 @needs_posix
 @memory_only
-async def test_a_cron_expression_is_in_local_time_unless_the_clock_is_fake(
-    in_los_angeles, make_queue, clock, notes
-):
+@pytest.mark.parametrize("zones", [("EST5", "CET-1"), ("CET-1", "EST5")], ids=["east", "west"])
+@pytest.mark.parametrize("hours", [3, 20, 30])
+async def test_a_flight_neither_skips_a_day_nor_repeats_one(fly_to, make_queue, clock, notes, zones, hours):
+    """S18.5: the laptop is shut after the first run."""
+    nine = Recurring("job", lambda at: Work(at.astimezone().day), cron="0 9 * * *", timezone="local")
+    fly_to(zones[0])
+    async with make_queue(work=notes, schedules=[nine]) as queue:
+        await advance(queue, clock, (await queue.schedules())[0].next_at - clock.now())
+    fly_to(zones[1])
+    clock.advance(hours * HOUR)
+
+    async with make_queue(work=notes, schedules=[nine]) as queue:
+        await advance(queue, clock, 3 * DAY)
+
+    assert [day for _, day in notes.ran][:4] == [1, 2, 3, 4]
+
+
+@needs_posix
+@memory_only
+async def test_a_cron_expression_is_in_local_time_unless_the_clock_is_fake(fly_to, make_queue, clock, notes):
     """S18.5."""
+    fly_to("PST8PDT")
     real = make_queue(work=succeed, clock=None, storage=MemoryQueueStorage())
     planned = await real.schedule("nightly", Work(), cron="0 2 * * *")
     assert (planned.rule.timezone, planned.next_at.astimezone().hour) == ("local", 2)
