@@ -146,7 +146,7 @@ async def test_a_flight_neither_skips_a_day_nor_repeats_one(fly_to, make_queue, 
     clock.advance(hours * HOUR)
 
     async with make_queue(work=notes, schedules=[nine]) as queue:
-        await advance(queue, clock, 3 * DAY)
+        await advance(queue, clock, 4 * DAY)
 
     assert [day for _, day in notes.ran][:4] == [1, 2, 3, 4]
 
