@@ -801,7 +801,7 @@ class DurableQueue(QueueBase):
     ) -> Schedule:
         """Create or update a schedule at run time, which goes on until `unschedule`. Give either `every` or `cron`.
 
-        For the schedules in your code, use the queue's option `schedules`. The next run keeps its time if `every`,
+        For the schedules in your code, give the queue ``schedules=``. The next run keeps its time if `every`,
         `cron` and `timezone` are unchanged.
 
         A run waits until the run before it has ended, with its children and retries, unless that run is held. Missed

@@ -24,7 +24,7 @@ def _try_for(value: Duration | None) -> timedelta | None:
 
 @attrs.frozen
 class Recurring:
-    """One schedule in a queue's option `schedules`: ``Recurring("backup", back_up.bind(), cron="0 2 * * *")``.
+    """One schedule in a queue's ``schedules=``, such as ``Recurring("backup", back_up.bind(), cron="0 2 * * *")``.
 
     It takes the arguments of `DurableQueue.schedule`.
 

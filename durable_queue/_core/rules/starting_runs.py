@@ -16,7 +16,8 @@ from durable_queue._core.rules.scheduling import moved
 from durable_queue._core.rules.transaction import Transaction
 
 _NO_FUNCTION = (
-    "its schedule has a function that makes each call, which this program has not passed in schedules="
+    "its schedule has a function that makes each call, which this program has not passed in schedules=; "
+    "if the schedule is no longer wanted, call unschedule"
 )
 
 

@@ -47,6 +47,21 @@ async def test_each_retry_by_id_gives_the_same_length_again(make_queue, clock):
         await queue.retry(task_id)
 
 
+async def test_a_task_that_expires_again_before_an_attempt_keeps_its_last_error(make_queue, clock):
+    """S8.4, S8.7."""
+    queue = make_queue(work=fail)
+    task_id = await queue.enqueue(Work(), try_for=HOUR, retry_policy=ENDLESS)
+    await queue.start()
+    await advance(queue, clock, DAY)
+    await queue.stop()
+
+    await queue.retry(task_id)
+    clock.advance(DAY)
+    await run_all(queue)
+
+    assert "its last error was RuntimeError" in str(await queue.explain(task_id))
+
+
 async def test_a_retry_gives_new_time_to_a_task_whose_expiry_no_consumer_has_seen(make_queue, clock):
     """S8.7."""
     queue = make_queue(work=fail)

@@ -101,6 +101,17 @@ async def test_a_limit_bounds_how_far_back_runs_are_made_up(come_back, notes, ti
     assert len(await queue.dead_letters()) == 1
 
 
+@memory_only
+@pytest.mark.parametrize("times", [{"cron": "0 3 * * *"}, {"cron": "0 9 * * *"}, {"every": DAY}])
+async def test_new_times_after_an_absence_lose_no_day(come_back, make_queue, notes, times):
+    """S18.2."""
+    await come_back(of_day, 3.5 * DAY, cron="0 6 * * *")
+
+    await run_all(make_queue(work=notes, schedules=[Recurring("job", of_day, **times)]))
+
+    assert days_and_keys(notes) == [(1, 1), (2, 2), (3, 3), (4, 4)]
+
+
 async def test_try_for_ends_the_retries_of_each_run(come_back, clock):
     """S18.3, S8.4: so that the next run does not wait for ever."""
     queue = await come_back(
