@@ -32,7 +32,7 @@ DURABLE_QUEUE = {
     *("Schedule", "ScheduleRule"),
     *("AttemptDurations", "ProgressReport", "QueueHealth", "RecoveryReport"),
     *("Explanation", "GroupExplanation", "ExplanationReason", "ReasonKind"),
-    *("DeadLetter", "DeadReason", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
+    *("DeadLetter", "DeadReason", "Recurring", "ReplayResult", "TaskParkedError", "TaskStoppedError"),
     *("BlockingQueue", "BlockingSubscription", "stop_on_signals"),
     *("Consumer", "Preview", "TaskPostponed", "Task", "TaskEvent", "TaskFailedError"),
     *("Call", "TaskFunction", "TaskId", "task", "batched", "run"),
@@ -100,7 +100,7 @@ def parameters(function: Any) -> str:
 
 SIGNATURES = {
     DurableQueue.__init__: (
-        "storage, *, tasks, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
+        "storage, *, tasks, schedules, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
         "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
         "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks, "
         "max_tasks_per_process, process_initializer, resolve_type, start"
@@ -144,7 +144,9 @@ SIGNATURES = {
     DurableQueue.complete_hand_off: "task_id, *, reference, result",
     DurableQueue.fail_hand_off: "task_id, error, *, reference",
     DurableQueue.hand_offs: "",
-    DurableQueue.schedule: ("name, task, *, every, cron, timezone, retry_policy, priority, expires_in"),
+    DurableQueue.schedule: (
+        "name, task, *, every, cron, timezone, retry_policy, priority, expires_in, try_for"
+    ),
     DurableQueue.reencrypt: "",
     DurableQueue.unschedule: "name",
     DurableQueue.schedules: "",

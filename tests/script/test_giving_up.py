@@ -519,7 +519,7 @@ def test_a_run_gives_up_in_simulated_time(seed):
 
     with simulate(seed=seed):
         given_up(throttled, give_up_after=2)
-    assert world.calls == [0] * 11 + [1, 1]
+    assert world.calls == [0] * 26 + [1, 1]
 
 
 @pytest.mark.parametrize(("value", "error"), [(0, ValueError), (2.5, TypeError), (True, TypeError)])

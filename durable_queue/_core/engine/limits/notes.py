@@ -65,9 +65,9 @@ class Notes:
         is_urgent: whether the stored times are wrong, so that the notes are worth a write of their own.
     """
 
-    def __init__(self, clock: SteadyClock) -> None:
+    def __init__(self, steady: SteadyClock) -> None:
         self.is_used = self.is_urgent = False
-        self._clock = clock
+        self._steady = steady
         self._notes: dict[str, Note] = {}
         self._ends: list[tuple[int, str]] = []  # a heap
         self._unwritten: set[str] = set()
@@ -84,7 +84,7 @@ class Notes:
         self.is_used = True
         self._notes, self._ends, self._of_claims = {}, [], {}
         self._unwritten, self._offered = set(), set()
-        lead, now = self._clock.wall_lead(), self._clock.now()
+        lead, now = self._steady.wall_lead(), self._steady.now()
         for name, text in texts.items():
             if (note := _read(name, text, lead)) is None:
                 self._unwritten.add(name)
@@ -139,7 +139,7 @@ class Notes:
 
     def add_to(self, tx: Transaction) -> None:
         """Put the unwritten changes into a transaction."""
-        lead = self._clock.wall_lead()
+        lead = self._steady.wall_lead()
         self._drop_ended()
         if self.is_urgent:
             self.is_urgent = False
@@ -157,7 +157,7 @@ class Notes:
         heapq.heappush(self._ends, (note.at + note.length, name))
 
     def _drop_ended(self) -> None:
-        now, most = self._clock.now(), len(self._unwritten) + _MOST_DELETED
+        now, most = self._steady.now(), len(self._unwritten) + _MOST_DELETED
         while self._ends and self._ends[0][0] <= now and len(self._unwritten) < most:
             _, name = heapq.heappop(self._ends)
             # The note may have been replaced by one that ends later.

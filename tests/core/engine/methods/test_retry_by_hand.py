@@ -144,7 +144,7 @@ async def test_a_cancelled_and_an_expired_task_can_be_retried(make_queue, clock,
             await handler.began.wait()
             assert not handler.contexts[-1].cancellation_requested
             handler.released.set()
-        assert_task(await queue.wait(task_id), "completed", attempts=1, expires_at=None)
+        assert_task(await queue.wait(task_id), "completed", attempts=1)
 
 
 async def test_a_new_policy(queue):
