@@ -100,8 +100,8 @@ def parameters(function: Any) -> str:
 
 SIGNATURES = {
     DurableQueue.__init__: (
-        "storage, *, tasks, schedules, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, id_generator, "
-        "max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
+        "storage, *, tasks, schedules, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, "
+        "id_generator, max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
         "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks, "
         "max_tasks_per_process, process_initializer, resolve_type, start"
     ),

@@ -123,6 +123,7 @@ ONLY_SET_AND_CLEARED = {
     "schedule.has_function",
     "schedule.is_declared",
     "schedule.makes_up",
+    "schedule.set_back_from",
 }
 MISTAKES = {
     "never sets": lambda old, new: not old,

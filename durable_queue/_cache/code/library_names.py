@@ -80,7 +80,7 @@ _STORED_MODULES = {name: module for module, names in _NAMES_OF_0_9_0.items() for
 _LATER_FIELDS = {
     "StoredTask": ("is_reserve", "graph_digest", "limits_from", "lacks_call"),
     "ReplayResult": ("too_late",),
-    "ScheduleRule": ("has_function", "is_declared", "makes_up"),
+    "ScheduleRule": ("has_function", "is_declared", "makes_up", "set_back_from"),
 }
 """The fields that a class has gained since 0.9.0. They would change the digest of each of its instances."""
 

@@ -60,6 +60,9 @@ def time_to_run(
     Raises:
         ImportError, ValueError: as `ScheduleRule.next_after` does.
     """
+    if rule.set_back_from is not None and first < rule.set_back_from <= now:
+        # The clock is right again. The times that it has jumped over were not missed, and some have had their runs.
+        first = rule.next_after(rule.set_back_from)
     if not rule.makes_up or first > now or rule.next_after(first, first) > now:
         return first
     if function is not None:

@@ -27,8 +27,8 @@ async def prepare_run(
     """Return the record of a ready run that is to be claimed.
 
     Returns:
-        None if the transaction has parked or failed the run, or has given it another call. That call has other limits,
-        so only the next search may claim it.
+        None if the transaction has parked or failed the run, or has given it a later time or another call. That call
+        has other limits, so only the next search may claim it.
     """
     run, function = ready, functions.get(schedule_name_of(ready))
     if run.is_encrypted:
@@ -38,6 +38,9 @@ async def prepare_run(
         with suppress(ImportError, ValueError):
             at = time_to_run(run.schedule, function, run.next_attempt_at, tx.now)
             run = run if at == run.next_attempt_at else moved(run, run.schedule, at, function)
+            if at > tx.now:
+                tx.put(transitions.changed(run, updated_at=tx.now))
+                return None
     if run.lacks_call and function is None:
         tx.put(transitions.park(run, parked_failure(run, _NO_FUNCTION, at=tx.now), tx.now))
         return None

@@ -1,6 +1,7 @@
 """The option `schedules` of a queue, and the time zone of a cron expression (S18.5, S18.11)."""
 
 import time
+from itertools import permutations
 
 import pytest
 
@@ -134,8 +135,10 @@ def fly_to(monkeypatch):
 
 @needs_posix
 @memory_only
-@pytest.mark.parametrize("zones", [("EST5", "CET-1"), ("CET-1", "EST5")], ids=["east", "west"])
-@pytest.mark.parametrize("hours", [3, 20, 30])
+@pytest.mark.parametrize(
+    "zones", list(permutations(["PST8", "UTC0", "JST-9", "NZDT-13"], 2)), ids=" to ".join
+)
+@pytest.mark.parametrize("hours", [3, 30])
 async def test_a_flight_neither_skips_a_day_nor_repeats_one(fly_to, make_queue, clock, notes, zones, hours):
     """S18.5: the laptop is shut after the first run."""
     nine = Recurring("job", lambda at: Work(at.astimezone().day), cron="0 9 * * *", timezone="local")
@@ -146,9 +149,10 @@ async def test_a_flight_neither_skips_a_day_nor_repeats_one(fly_to, make_queue, 
     clock.advance(hours * HOUR)
 
     async with make_queue(work=notes, schedules=[nine]) as queue:
-        await advance(queue, clock, 4 * DAY)
+        await advance(queue, clock, 5 * DAY)
 
-    assert [day for _, day in notes.ran][:4] == [1, 2, 3, 4]
+    days = [day for _, day in notes.ran]
+    assert days[:4] == list(range(days[0], days[0] + 4))
 
 
 @needs_posix

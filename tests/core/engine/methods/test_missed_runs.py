@@ -112,6 +112,27 @@ async def test_new_times_after_an_absence_lose_no_day(come_back, make_queue, not
     assert days_and_keys(notes) == [(1, 1), (2, 2), (3, 3), (4, 4)]
 
 
+@atomic_only
+@DAILY
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_clock_that_is_years_behind_for_a_while_brings_no_flood(
+    come_back, clock, notes, times, is_restarted
+):
+    """S18.4: as after a flat battery, until the computer is online."""
+    queue = await come_back(of_day, 2 * DAY, **times)
+    await run_all(queue)
+    for jump in -9000 * DAY, 9000 * DAY + HOUR:
+        if is_restarted:
+            await queue.stop()
+        clock.set(clock.now() + jump)
+        await (run_all(queue) if is_restarted else queue.drain())
+        await queue.drain()
+
+    await advance(queue, clock, 2 * DAY)
+
+    assert days_and_keys(notes) == [(2, 2), (3, 3), (4, 4), (5, 5)]
+
+
 async def test_try_for_ends_the_retries_of_each_run(come_back, clock):
     """S18.3, S8.4: so that the next run does not wait for ever."""
     queue = await come_back(
