@@ -11,11 +11,14 @@ from tests.generated.model.limits import story_of_limits
 from tests.generated.model.pauses import story_of_pauses
 from tests.generated.model.repeats import story_of_repeats
 from tests.generated.model.stories import story
+from tests.generated.model.times import story_of_late_retries, story_of_rates, story_of_schedules
 from tests.generated.model.walk import go, tell_stories
 
+_EITHER_WAY = (story, story_of_changes, story_of_limits, story_of_repeats)
+
 STORIES = {
-    False: (story, story_of_changes, story_of_pauses, story_of_limits, story_of_repeats),
-    True: (story, story_of_changes, story_of_retries, story_of_one_key, story_of_limits, story_of_repeats),
+    False: (*_EITHER_WAY, story_of_pauses, story_of_schedules, story_of_rates, story_of_late_retries),
+    True: (*_EITHER_WAY, story_of_retries, story_of_one_key),
 }
 """The kinds of stories, by whether their tasks have deduplication keys."""
 

@@ -45,7 +45,9 @@ class Item:
         dependencies: the tasks that it waits for before its handler is called.
         turn: the dependencies that it has from its user.
         has_turn_time: whether `due` is from its user.
-        dropped: the dependencies that `fresh` has added: its old children whose handlers were still running.
+        dropped: the dependencies that `fresh` has added: its old children whose handlers were still running. Also
+            those that a run has outlasted.
+        outlasts: the parts of its tree for which a run waits, although its children have decided its end.
         held_with_owner: whether its hold is not its own.
         held_spawns: what it has spawned while it was held.
         tolerated: those of them whose failure gives a default.
@@ -56,6 +58,7 @@ class Item:
         due: the earliest start.
         expires: when it is cancelled unless it has started.
         limit: the time from which none of its attempts starts.
+        limits_from: the time from which the lengths of those two count.
         asked_to_stop: whether a running one was cancelled.
         with_parent: whether that, or its end, came from an ancestor; it stays when the request is withdrawn.
         is_interrupted: whether a hold is stopping its handler; not stored.
@@ -89,12 +92,14 @@ class Item:
     due: datetime | None
     expires: datetime | None
     limit: datetime | None = None
+    limits_from: datetime | None = None
     is_input: bool = False
     is_input_of_root: bool = False
     inherits_group: bool = False
     turn: frozenset[str] = frozenset()
     has_turn_time: bool = False
     dropped: frozenset[str] = frozenset()
+    outlasts: frozenset[str] = frozenset()
     held_with_owner: bool = False
     held_spawns: frozenset[str] = frozenset()
     tolerated: frozenset[str] = frozenset()
@@ -135,7 +140,24 @@ class Item:
         """S8.1, S8.4: whether it is too late for its next attempt by some time."""
         if not self.is_active or self.status == "running" or self.children:
             return False
+        return self.is_late(at)
+
+    def is_late(self, at: datetime) -> bool:
+        """S8.7, S8.8: whether one of its limits has passed by some time. It may have ended."""
         return (self.limit or NEVER) <= at or (self.attempts == 0 and (self.expires or NEVER) <= at)
+
+    def renew_limits(self, now: datetime) -> None:
+        """S8.7: a limit that has passed gets its length again."""
+
+        def renewed(limit: datetime | None) -> datetime | None:
+            if limit is None or limit > now:
+                return limit
+            return now + (limit - self.limits_from) if limit > self.limits_from else None
+
+        begins_anew = self.limit <= now if self.limit else self.is_late(now)
+        expires, self.limit = None if self.attempts else renewed(self.expires), renewed(self.limit)
+        self.expires = None if self.children else min(filter(None, (expires, self.limit)), default=None)
+        self.limits_from = now if begins_anew else self.limits_from
 
     @property
     def depends_on(self) -> tuple[str, ...]:
@@ -150,6 +172,8 @@ class Item:
     @property
     def needed(self) -> set[str]:
         """The tasks whose failure ends it (S4.3, S22.10, S23.4)."""
+        if self.outlasts:
+            return set()
         if self.children:
             return {use.task for use in self.children if not use.has_default}
         return set() if self.node.policy == "run" else set(self.dependencies) - self.tolerated
@@ -231,17 +255,25 @@ class Oracle:
         is_prompt: whether the storage can tell when the next task expires; otherwise one that has is cancelled
             when it would start or is judged (S8.2).
         keeps_children: whether the storage declares `Capability.CHILDREN`.
+        keeps_notes: whether it declares `Capability.LIMIT_NOTES`.
         captured: what `capture` returns.
 
     Attributes:
         events: what is announced, as names of events and ids, in an order that fits.
-        elapsed: the time that has passed, whatever the clock was set to (S12.4).
+        elapsed: the time that has passed, and the jumps of the clock ahead (S14.20).
         pauses: by type and lane, the latest pause of a `RetryAfter`.
         kept_retries: how many throttled attempts have used up no retry.
     """
 
     def __init__(
-        self, now: datetime, *, slots: int, is_prompt: bool, keeps_children: bool, captured: Mapping[str, str]
+        self,
+        now: datetime,
+        *,
+        slots: int,
+        is_prompt: bool,
+        keeps_children: bool,
+        keeps_notes: bool,
+        captured: Mapping[str, str],
     ) -> None:
         self.now = now
         self.items: dict[str, Item] = {}
@@ -256,13 +288,12 @@ class Oracle:
         self._slots = slots
         self._is_prompt = is_prompt
         self._keeps_children = keeps_children
+        self._keeps_notes = keeps_notes
         self._captured = captured
         self._newest: dict[bool, datetime] = {}
         self._sequences: Mapping[str, int] = {}
         self._left_to_consumer: set[str] = set()
         self._expired: list[str] = []
-        self._after_expired: dict[str, tuple[datetime, timedelta]] = {}
-        self._makes_up_from = timedelta(0)
         self._waited: set[str] = set()
         self._starts: Sequence[str] = ()
 
@@ -291,7 +322,6 @@ class Oracle:
         times = [time for item in active for time in (item.due, item.expires, item.limit)]
         times += [self.now + (start + span - self.elapsed) for start in self._rated_starts for span in RATES]
         times += [self._end_of(pause) for pause in self.pauses.values()]
-        times += [self.now + (self._makes_up_from - self.elapsed)] if self._after_expired else []
         return min((time for time in times if time is not None and time > self.now), default=None)
 
     def paused_until(self, item: Item) -> datetime | None:
@@ -305,13 +335,20 @@ class Oracle:
         return self.now if pause is None else self._end_of(pause)
 
     def _end_of(self, pause: Pause) -> datetime:
-        """S14.16: by whichever clock gets there first."""
-        return min(self.now + (pause.elapsed - self.elapsed), pause.ends_at)
+        """S14.20."""
+        return self.now + (pause.elapsed - self.elapsed)
+
+    def move_clock(self, now: datetime) -> None:
+        """S14.20: a jump ahead counts like time that passes, and a clock that is set back changes nothing."""
+        self.elapsed += max(now - self.now, timedelta(0))
+        self.now = now
 
     def end_pause(self, task_id: str) -> None:
         """S14.19."""
+        node = self.items[task_id].node
         for owner, pause in self.pauses.items():
-            if task_id in pause.asked_by and self._end_of(pause) > self.now:
+            is_orphaned = owner == (node.type, node.lane) and pause.asked_by.isdisjoint(self.items)
+            if (task_id in pause.asked_by or is_orphaned) and self._end_of(pause) > self.now:
                 self.pauses[owner] = Pause(self.elapsed, self.now, frozenset())
                 for item in filter(None, map(self.items.get, pause.asked_by)):
                     if item.status == "retryScheduled" and self.now < (item.due or self.now) <= pause.ends_at:
@@ -368,11 +405,13 @@ class Oracle:
                 due=None if node.delay is None else self.now + node.delay,
                 expires=node.start_within and self.now + node.start_within,
                 limit=node.try_for and self.now + node.try_for,
+                limits_from=self.now,
             )
             if by and by.limit and task_id in returned and new[task_id].is_owned:
                 # S8.6.
                 child = new[task_id]
-                child.limit = min(by.limit, child.limit or by.limit)
+                if by.limit <= (child.limit or NEVER):
+                    child.limit, child.limits_from = by.limit, by.limits_from
                 child.expires = min(child.limit, child.expires or child.limit)
         if _closes_ring({}, {item.id: item.depends_on for item in new.values()}):
             raise RefusedError("DependencyCycleError")
@@ -737,13 +776,21 @@ class Oracle:
                 one.due = None if one.has_turn_time and one.waits_for_turn else one.due
 
     def _retry(
-        self, task_id: str, *, dependents: bool = True, causes: bool = False, fresh: bool = False
+        self,
+        task_id: str,
+        *,
+        dependents: bool = True,
+        causes: bool = False,
+        fresh: bool = False,
+        renews: bool = True,
     ) -> None:
-        """S6.3, S6.7, S6.8, S20.4, S23.6."""
+        """S6.3, S6.7, S6.8, S8.8, S20.4, S23.6: without `renews`, no late task gets new time."""
         item = self._known(task_id)
         if fresh:
             item.steps = {}
         if item.status == "retryScheduled":
+            if item.is_late(self.now):
+                item.renew_limits(self.now)
             item.due = min(item.due or self.now, self.now)
             item.brought_forward += 1
             return
@@ -755,18 +802,30 @@ class Oracle:
         blockers = self._obstacles(item)
         has_failed_inputs = bool(blockers) and blockers <= item.taken & self.items.keys()
         needed = self._with_causes(item) if causes or has_failed_inputs else {task_id}
+        if not renews:
+            needed -= self._late_trees(needed)
+            if task_id not in needed:
+                raise RefusedError("TaskStateError")
         left = set(needed)
         while (
             fallen := {
                 other.id
                 for one in (left if dependents or causes else left - {task_id})
                 for other in self._dependents(one)
-                if other.status in REOPENABLE and other.error_type == "DependencyFailedError"
+                if other.status in REOPENABLE
+                and (other.error_type == "DependencyFailedError" or _is_expired_parent(other))
             }
             - left
         ):
             left |= fallen
-        self._reopen_all(task_id, left, needed)
+        others = self._in_order(left - needed)
+        left -= self._late_trees(one.id for one in others if not (renews and (one.is_owned or one.children)))
+        self._reopen_all(task_id, left | needed, needed)
+
+    def _late_trees(self, ids: Iterable[str]) -> set[str]:
+        """S8.8: those of some tasks whose time is over, with their trees."""
+        late = [item for item in self._in_order(ids) if item.is_late(self.now)]
+        return {item.id for item in (*late, *self._below(late))}
 
     def _reopen_all(self, task_id: str, ids: set[str], needed: set[str]) -> None:
         """Reopen what can be, and refuse if that is not the task itself, or if a needed task is deleted."""
@@ -840,25 +899,28 @@ class Oracle:
             raise RefusedError("TaskStateError")
         self._reopen_if_possible(needed)
 
-    def replay(self, reason: str, *, dependents: bool = True) -> tuple[int, int]:
-        """S16.10: return how many were replayed and how many refused."""
-        replayed, refused = 0, []
+    def replay(self, reason: str, *, dependents: bool = True) -> tuple[int, int, int]:
+        """S8.8, S16.10: return how many were replayed, how many refused, and how many of those are late."""
+        replayed, refused, renews = 0, [], reason == "expired"
         letters = [item.id for item in self._in_order(self.items) if _dead_reason(item) == reason]
         for task_id in letters:
             if _dead_reason(self.items[task_id]) == reason:
                 before, announced = self.saved(), len(self.events)
                 try:
-                    self._retry_now(task_id, dependents=dependents)
+                    self._retry_now(task_id, dependents=dependents, renews=renews)
                     replayed += 1
                 except RefusedError:
                     self.go_back(before, announced)
                     refused.append(task_id)
-        return replayed, sum(_dead_reason(self.items[task_id]) == reason for task_id in refused)
+        left = [item for item in self._in_order(refused) if _dead_reason(item) == reason]
+        return replayed, len(left), sum(not renews and item.is_late(self.now) for item in left)
 
     def retry_group(self, group: str) -> int:
-        """S6.6, S23.6: the members, the causes of the parents among them, and what fell with any of these."""
+        """S6.6, S8.8, S23.6: the members, the causes of the parents among them, and what fell with any of these."""
         ended = [item for item in self._in_order(self.items) if item.status in REOPENABLE]
         members = [item for item in ended if item.node.group == group]
+        late = self._late_trees(item.id for item in members)
+        members = [item for item in members if item.id not in late]
         causes = set().union(*(self._with_causes(item) for item in members if item.children))
         left = {item.id: item for item in (*members, *self._in_order(causes))}
         level = set(left)
@@ -868,11 +930,12 @@ class Oracle:
                 for item in ended
                 if item.node.group != group
                 and item.id not in left
-                and item.reason == "DependencyFailedError"
+                and (item.reason == "DependencyFailedError" or _is_expired_parent(item))
                 and not level.isdisjoint(item.depends_on)
             }
             left |= {item.id: item for item in ended if item.id in level}
-        self._reopen_if_possible(left.values())
+        late = self._late_trees(left)
+        self._reopen_if_possible(item for item in left.values() if item.id not in late)
         return sum(item.status not in REOPENABLE for item in members)
 
     def _reopen_if_possible(self, items: Iterable[Item]) -> None:
@@ -1059,9 +1122,6 @@ class Oracle:
                 self._end(item, "failed", "TaskInterruptedError")
             else:
                 self._take_back(item)
-        # S18.3: a stop also ends the wait after the start.
-        self._makes_up_from = self.elapsed
-        self._make_up()
 
     def _take_back(self, item: Item) -> None:
         self._was_resumed(item)
@@ -1078,11 +1138,19 @@ class Oracle:
         item.planned_at = None
 
     def change_queue(self) -> None:
-        """S1.9, S14.3, S14.16, S18.3: forget what only the memory of a queue holds."""
+        """S1.9, S14.21: forget what only the memory of a queue holds."""
         self._newest.clear()
-        self._rated_starts.clear()
-        self.pauses.clear()
-        self._after_expired.clear()
+        if not self._keeps_notes:
+            self._rated_starts.clear()
+            self.pauses.clear()
+
+    def note_start(self) -> None:
+        """S12.5, S14.21: a queue begins to consume, and reads the stored times by the clock as it is now."""
+        self.replan()
+        if self._keeps_notes:
+            self.pauses = {
+                owner: one._replace(ends_at=self._end_of(one)) for owner, one in self.pauses.items()
+            }
 
     def crash(self) -> None:
         """S7.2, S7.10: the process ends, and the next one starts."""
@@ -1127,17 +1195,13 @@ class Oracle:
                 self._end(self.items[task_id], "cancelled", "CancelledError")
             elif self.items[task_id].is_interrupted:
                 self._take_back(self.items[task_id])
-        self._make_up()
         while (
-            # S18.3: the write of an expiry may have a claim too. On an atomic storage it always has the best ones.
-            (not self._keeps_children and self._next_start() in self._after_expired and self._make_up())
-            or self._expire(
+            self._expire(
                 [item for item in self._overdue() if self._is_on_time(item) or self._is_judged(item, noticed)]
             )
             or self._judge(self.items)
             or self._cancel_inputs_of_expired(noticed)
             or self._claim(overlooked, after_fault=after_fault)
-            or self._make_up()
         ):
             pass
         if self._expire([item for item in self._overdue() if item.id in noticed]):
@@ -1167,8 +1231,8 @@ class Oracle:
         for item in items:
             self._end(item, "cancelled", "TaskExpiredError")
         # No clause orders the expiries of one write, and the order decides whether a shared input is still needed.
-        in_order = sorted(items, key=lambda item: (item.expires, item.id))
-        self._expired += [item.id for item in in_order if item.inputs]
+        in_order = sorted(items, key=lambda item: (item.expires or NEVER, item.id))
+        self._expired += [item.id for item in in_order if item.inputs and not item.children]
         return bool(items)
 
     def _cancel_inputs_of_expired(self, noticed: Collection[str] = ()) -> bool:
@@ -1195,14 +1259,20 @@ class Oracle:
         left = {item.id: item for item in self.items.values() if item.status == "waiting" and item.id in ids}
         while left:
             item = left.pop(next(one.id for one in left.values() if left.keys().isdisjoint(one.depends_on)))
-            verdict = self._verdict(item)
+            if not any(self._state(one) in ACTIVE for one in item.outlasts):
+                item.outlasts = frozenset()
+            verdict = "waits" if item.outlasts else self._verdict(item)
             # S2.4: a child that comes too late gets its verdict when it is stored, before it can expire.
             is_new = ("TaskEnqueued", item.id) in self.events
             if verdict != "waits" and not is_new and item in self._overdue():
                 # S8.2: a storage that is not prompt notices it now.
                 return self._expire([item])
+            if verdict != "waits" and self._outlasts_its_tree(item):
+                continue
             if verdict == "released":
                 self._release(item)
+            elif verdict == "blocked" and self._expires_with_its_children(item):
+                self._expire([item])
             elif verdict == "blocked":
                 roots = self._roots_of(item)
                 # S23.13: an input whose turn does not come has no outcome of its own.
@@ -1215,6 +1285,25 @@ class Oracle:
             if verdict != "waits":
                 return True
         return False
+
+    def _outlasts_its_tree(self, item: Item) -> bool:
+        """S23.4: a run whose end is decided waits until nothing in its tree is active."""
+        if not item.is_run:
+            return False
+        item.outlasts = frozenset(one.id for one in self._below([item], lambda _: True) if one.is_active)
+        added = tuple(sorted(item.outlasts.difference(item.depends_on)))
+        item.dependencies, item.dropped = item.dependencies + added, item.dropped.union(added)
+        item.tolerated = item.tolerated.union(added)
+        return bool(item.outlasts)
+
+    def _expires_with_its_children(self, item: Item) -> bool:
+        """S8.6: each child that keeps a parent from completing has expired with the parent's own limit."""
+        blockers = map(self.items.get, self._blockers(item))
+        return (
+            bool(item.children)
+            and (item.limit or NEVER) <= self.now
+            and all(one and _dead_reason(one) == "expired" and one.limit == item.limit for one in blockers)
+        )
 
     def _roots_of(self, item: Item) -> frozenset[str]:
         return frozenset().union(
@@ -1260,8 +1349,8 @@ class Oracle:
             and self._is_within_limits(item.node)
             and self._end_of_pause(item.node) <= self.now
         ]
-        due_runs = [one for one in self.items.values() if one.every and (one.due or self.now) <= self.now]
-        self._waited |= {one.id for one in due_runs if self._lets_another_go_first(one)}
+        due_runs = [one for one in self.items.values() if one.is_run and (one.due or self.now) <= self.now]
+        self._waited |= {one.id for one in due_runs if one.is_active and self._lets_another_go_first(one)}
         ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
@@ -1275,6 +1364,9 @@ class Oracle:
             first = started
         if first in self._overdue():
             return self._expire([first])
+        if first.every:
+            # S18.3: a fixed call runs once, under its latest time.
+            self._set_time(first, self._latest_time(first))
         self._plan_next_run(first)
         first.status = "running"
         first.attempts += 1
@@ -1297,17 +1389,17 @@ class Oracle:
         # S3.1, S10.5: a new task gets another sequence if its write is repeated, and its claim keeps the slot.
         is_tied = (item.node.priority or 0, item.place[0]) == (better.node.priority or 0, better.place[0])
         is_numbered_again = after_fault and ("TaskEnqueued", item.id) in self.events
-        # S18.3: a run that has waited may lose its place.
+        # S18.10: a run that has waited may lose its place.
         return better.id in self._waited or (is_tied and is_numbered_again and better.is_from_elsewhere)
 
     def _lets_another_go_first(self, item: Item) -> bool:
-        """S4.10, S7.18, S18.3."""
+        """S4.10, S7.18, S18.10."""
         running = [self.items[one] for one in self.running]
         if _is_last_run(item, item.attempts + 1) and any(_is_last_run(one, one.attempts) for one in running):
             return True
-        if item.every and item.node.type in ("single", "limited"):
+        if item.is_run:
             runs = [one for one in self.items.values() if one.is_run and one.node.name == item.node.name]
-            return any(one.status == "retryScheduled" and not one.held for one in runs)
+            return any(self._holds_up(one, item) for one in runs if one is not item)
         ids = set(item.own_dependencies) - item.needed
         own = [self.items[one] for one in ids if one in self.items]
 
@@ -1327,6 +1419,14 @@ class Oracle:
             one is not item and self._is_at_work(one) for one in failed_work
         )
 
+    def _holds_up(self, other: Item, run: Item) -> bool:
+        """S18.10: whether a run has to wait for another one of its schedule."""
+        if other.status == "retryScheduled":
+            return not other.held and (run.every is not None or other.place < run.place)
+        if other.status == "running" or (other.status == "waiting" and not other.held):
+            return True
+        return any(one.holds_slot and one.asked_to_stop for one in self._below([other]))
+
     def _is_at_work(self, item: Item) -> bool:
         """S4.10: it runs, is ready, or waits for a retry."""
         if item.status not in ("pending", "retryScheduled"):
@@ -1338,31 +1438,20 @@ class Oracle:
     def _plan_next_run(self, run: Item, reason: str | None = None) -> None:
         """S18.1, S18.3, S18.4, S18.6: a planned run that starts or ends is followed by the next."""
         if run.every is not None:
-            due = run.due + run.every
-            while due <= self.now:
-                due += run.every
-            next_id = _next_run_id(run)
+            latest = self._latest_time(run)
+            # An expired run does not stand for the later times. The latest gets a run, unless it has expired too.
+            is_made_up = (
+                reason == "TaskExpiredError"
+                and latest > run.due
+                and self.now < latest + run.node.start_within
+            )
+            due, next_id = latest if is_made_up else latest + run.every, _next_run_id(run)
             self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
-            if reason == "TaskExpiredError":
-                self._after_expired[next_id] = run.due, run.every
             self.items[next_id].held, run.every = run.held, None
 
-    def note_start(self) -> None:
-        """A queue begins to consume."""
-        self._makes_up_from = self.elapsed + timedelta(seconds=1)
-
-    def _make_up(self) -> bool:
-        """S18.3: the successor of an expired run moves back to the latest time that has passed and has not expired."""
-        if self.elapsed < self._makes_up_from:
-            return False
-        successors, self._after_expired = self._after_expired, {}
-        for task_id, (expired, every) in successors.items():
-            run, latest = self.items.get(task_id), expired + (self.now - expired) // every * every
-            is_unchanged = run and run.every == every and run.node.expires_in is not None
-            if is_unchanged and expired < latest < run.due and self.now < latest + run.node.expires_in:
-                self._set_time(run, latest)
-                run.written_at = self.now
-        return bool(successors)
+    def _latest_time(self, run: Item) -> datetime:
+        """Return the last time of a schedule that has come; that of its planned run if none has."""
+        return run.due + max(0, (self.now - run.due) // run.every) * run.every
 
     def _add_run(
         self, task_id: str, node: Node, every: timedelta | None, *, due: datetime, created: datetime
@@ -1385,16 +1474,17 @@ class Oracle:
 
     @staticmethod
     def _set_time(run: Item, due: datetime) -> None:
-        run.due, run.expires = due, None if run.node.expires_in is None else due + run.node.expires_in
-        run.planned_for = due
+        run.due = run.planned_for = run.limits_from = due
+        run.expires = run.node.start_within and due + run.node.start_within
+        run.limit = run.node.try_for and due + run.node.try_for
 
     def planned_run(self, name: str) -> Item | None:
         """Return the next run of a schedule."""
         return next((item for item in self.items.values() if item.every and item.node.name == name), None)
 
     def _is_misplanned(self, run: Item) -> bool:
-        """S12.5, S18.4: written in the future, and more than an interval away."""
-        return max(run.place[0], run.written_at) > self.now and run.due > self.now + run.every
+        """S12.5, S18.4: written in the future, and more than two times away."""
+        return max(run.place[0], run.written_at) > self.now and run.due > self.now + 2 * run.every
 
     def _is_within_limits(self, node: Node) -> bool:
         """S14.1, S14.3, S14.5, S14.10."""
@@ -1441,7 +1531,7 @@ class Oracle:
 
     def _end(self, item: Item, status: str, reason: str | None = None) -> None:
         self._plan_next_run(item, reason)
-        item.status, item.ended_at = status, self.now
+        item.status, item.ended_at, item.outlasts = status, self.now, frozenset()
         if status == "completed":
             # Its last failure stays as it is.
             item.steps = {}
@@ -1454,10 +1544,10 @@ class Oracle:
         self._resume(self._resumable(item))
         if self._blockers(item):
             raise RefusedError("TaskStateError")
+        item.renew_limits(self.now)
         item.status, item.was_reopened = "waiting", True
         item.attempts = item.interruptions = 0
         item.asked_to_stop, item.with_parent, item.was_set_back = False, False, True
-        item.expires = item.limit = None
         if item.has_started or (item.due and item.due <= self.now):
             item.due = None
         if self._verdict(item) == "released":
@@ -1525,6 +1615,11 @@ def _dead_reason(item: Item) -> str | None:
     return {"DependencyFailedError": "dependency", "TaskInterruptedError": "interrupted"}.get(
         item.reason, by_attempts
     )
+
+
+def _is_expired_parent(item: Item) -> bool:
+    """S8.6: whether the retry of a child takes a task along, although no dependency has failed it."""
+    return bool(item.children) and _dead_reason(item) == "expired"
 
 
 def _rank(item: Item) -> tuple:

@@ -45,7 +45,7 @@ class Event(NamedTuple):
     """One step of a story.
 
     Attributes:
-        what: enqueue, together, defer, change, change while stopped,
+        what: enqueue, together, defer, declare, change, change while stopped,
             report a pause, or one of `ENDS`, `REMEDIES`, `plans.PAUSES` and `changes.BETWEEN`.
         which: chooses the task.
         change: a `Call` or a `Move` of `changes`.
