@@ -24,3 +24,20 @@ async def test_a_running_child_goes_on_when_its_parent_expires(queue, clock, tak
     [slow] = await queue.get_tasks(type=gated)
     gates["slow"].set()
     assert not slow.cancel_requested
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"deduplication_key": "key", "replace": True}], ids=["new", "replacing"]
+)
+async def test_a_limit_that_was_set_after_the_clock_went_back_keeps_its_length(queue, clock, options):
+    """S1.9, S8.7: the time of creation does not go back with the clock, but the limit counts from the clock."""
+    await queue.pause()
+    await queue.enqueue(fetch.bind("first"), **options)
+    clock.set(clock.now() - HOUR)
+    task_id = await queue.enqueue(fetch.bind("second"), try_for=MINUTE, **options)
+    await queue.cancel(task_id)
+    clock.advance(MINUTE)
+
+    await queue.retry(task_id)
+
+    assert (await queue.get_task(task_id)).try_until == clock.now() + MINUTE
