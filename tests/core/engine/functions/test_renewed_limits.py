@@ -2,8 +2,9 @@
 
 import pytest
 
+from durable_queue.testing import advance
 from tests.core.engine.common import HOUR, MINUTE, assert_task, atomic_only
-from tests.core.engine.functions.samples import calls, echo, fetch, gated, gates, given, returning
+from tests.core.engine.functions.samples import calls, echo, fetch, gated, gates, given, later, returning, run
 from tests.helpers.waiting import eventually
 
 pytestmark = atomic_only
@@ -41,3 +42,15 @@ async def test_a_limit_that_was_set_after_the_clock_went_back_keeps_its_length(q
     await queue.retry(task_id)
 
     assert (await queue.get_task(task_id)).try_until == clock.now() + MINUTE
+
+
+async def test_the_retry_of_a_group_resumes_no_late_child_for_its_parent(queue, clock):
+    """S8.8."""
+    parent = await run(queue, returning(lambda: later("code", expires_in=2 * HOUR).output), group="logins")
+    await queue.cancel_group("logins")
+    await advance(queue, clock, 2 * HOUR)
+
+    assert await queue.retry_group("logins") == 0
+
+    await queue.retry(parent.id)
+    assert (await queue.wait(parent.id)).status == "completed"
