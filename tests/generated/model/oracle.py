@@ -45,8 +45,8 @@ class Item:
         dependencies: the tasks that it waits for before its handler is called.
         turn: the dependencies that it has from its user.
         has_turn_time: whether `due` is from its user.
-        dropped: the dependencies that `fresh` has added: its old children whose handlers were still running. Also
-            those that a run has outlasted.
+        dropped: the dependencies that `fresh` has added: its old children whose handlers were still running.
+        outlasted: the dependencies that a run has got by `outlasts`.
         outlasts: the parts of its tree for which a run waits, although its children have decided its end.
         held_with_owner: whether its hold is not its own.
         held_spawns: what it has spawned while it was held.
@@ -99,6 +99,7 @@ class Item:
     turn: frozenset[str] = frozenset()
     has_turn_time: bool = False
     dropped: frozenset[str] = frozenset()
+    outlasted: frozenset[str] = frozenset()
     outlasts: frozenset[str] = frozenset()
     held_with_owner: bool = False
     held_spawns: frozenset[str] = frozenset()
@@ -162,7 +163,9 @@ class Item:
     @property
     def depends_on(self) -> tuple[str, ...]:
         """Its dependencies, and then its children."""
-        return tuple(dict.fromkeys([*self.dependencies, *(use.task for use in self.children)]))
+        return tuple(
+            dict.fromkeys([*self.dependencies, *(use.task for use in self.children), *sorted(self.outlasted)])
+        )
 
     @property
     def outputs(self) -> set[str]:
@@ -205,7 +208,7 @@ class Item:
     @property
     def own_dependencies(self) -> list[str]:
         """Those that the queue has not added."""
-        return [one for one in self.depends_on if one not in self.turn | self.dropped]
+        return [one for one in self.depends_on if one not in self.turn | self.dropped | self.outlasted]
 
     @property
     def error_type(self) -> str | None:
@@ -820,21 +823,21 @@ class Oracle:
             left |= fallen
         others = self._in_order(left - needed)
         left -= self._late_trees(one.id for one in others if not (renews and (one.is_owned or one.children)))
-        self._reopen_all(task_id, left | needed, needed)
+        self._reopen_all(task_id, left | needed, needed, renews=renews)
 
     def _late_trees(self, ids: Iterable[str]) -> set[str]:
         """S8.8: those of some tasks whose time is over, with their trees."""
         late = [item for item in self._in_order(ids) if item.is_late(self.now)]
         return {item.id for item in (*late, *self._below(late))}
 
-    def _reopen_all(self, task_id: str, ids: set[str], needed: set[str]) -> None:
+    def _reopen_all(self, task_id: str, ids: set[str], needed: set[str], *, renews: bool) -> None:
         """Reopen what can be, and refuse if that is not the task itself, or if a needed task is deleted."""
         for item in _dependencies_first([*self._in_order(needed), *self._in_order(ids - needed)]):
             obstacles = self._obstacles(item)
             if item.id not in needed:
-                self._reopen_if_possible([item])
+                self._reopen_if_possible([item], renews=renews)
             elif item.status in REOPENABLE and not obstacles:
-                self._reopen(item)
+                self._reopen(item, renews=renews)
             elif item.status in REOPENABLE and (
                 item.id == task_id or obstacles - item.turn - self.items.keys()
             ):
@@ -889,7 +892,7 @@ class Oracle:
                 parent.held_spawns, item.held_spawns = parent.held_spawns | item.held_spawns, frozenset()
         added = tuple(sorted(set(stopping) - set(parent.dependencies)))
         parent.children, parent.dependencies = (), parent.dependencies + added
-        parent.dropped |= set(added)
+        parent.dropped, parent.outlasted = parent.dropped.union(added), frozenset()
         parent.tolerated |= set(added)
         for item in map(self.items.get, reached):
             if item.parent == parent.id:
@@ -935,14 +938,14 @@ class Oracle:
             }
             left |= {item.id: item for item in ended if item.id in level}
         late = self._late_trees(left)
-        self._reopen_if_possible(item for item in left.values() if item.id not in late)
+        self._reopen_if_possible((item for item in left.values() if item.id not in late), renews=False)
         return sum(item.status not in REOPENABLE for item in members)
 
-    def _reopen_if_possible(self, items: Iterable[Item]) -> None:
+    def _reopen_if_possible(self, items: Iterable[Item], *, renews: bool = True) -> None:
         for item in _dependencies_first(items):
             if item.status in REOPENABLE and not self._obstacles(item):
                 with suppress(RefusedError):
-                    self._reopen(item)
+                    self._reopen(item, renews=renews)
 
     def delete(self, task_id: str) -> None:
         """S6.4, S23.9."""
@@ -1291,9 +1294,7 @@ class Oracle:
         if not item.is_run:
             return False
         item.outlasts = frozenset(one.id for one in self._below([item], lambda _: True) if one.is_active)
-        added = tuple(sorted(item.outlasts.difference(item.depends_on)))
-        item.dependencies, item.dropped = item.dependencies + added, item.dropped.union(added)
-        item.tolerated = item.tolerated.union(added)
+        item.outlasted |= item.outlasts.difference(item.depends_on)
         return bool(item.outlasts)
 
     def _expires_with_its_children(self, item: Item) -> bool:
@@ -1540,7 +1541,11 @@ class Oracle:
             item.is_confirmed = False
         self.events.append((f"Task{status.capitalize()}", item.id))
 
-    def _reopen(self, item: Item) -> None:
+    def _reopen(self, item: Item, *, renews: bool) -> None:
+        resumed = set().union(*(self._with_causes(one) for one in self._resumable(item) if not one.is_active))
+        if not renews and self._late_trees(resumed):
+            # S8.8.
+            raise RefusedError("TaskStateError")
         self._resume(self._resumable(item))
         if self._blockers(item):
             raise RefusedError("TaskStateError")
