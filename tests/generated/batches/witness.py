@@ -3,14 +3,15 @@
 import asyncio
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from datetime import datetime
+from typing import NamedTuple
 
 import attrs
 
-from durable_queue import QueueClock, RateLimit
+from durable_queue import QueueClock, RateLimit, StoredTask, TaskStatus
 from tests.generated.batches.stories import Function, Story
 
 
@@ -45,6 +46,14 @@ class Call:
         return self.function.name, host_of(min(self.items.values())) if self.function.by_host else None
 
 
+class _Start(NamedTuple):
+    """The earliest time at which a call may have begun, that of its first claim, and its `Call.life`."""
+
+    at: datetime
+    claimed_at: datetime
+    life: int
+
+
 class Witness:
     """It collects what is broken, because the queue would take an exception for the failure of a task.
 
@@ -72,7 +81,7 @@ class Witness:
         self._latest: dict[str, Call] = {}
         self._seen: set[tuple] = set()
         self._repeated: dict[int, set[Call]] = defaultdict(set)
-        self._starts: dict[tuple, list[datetime]] = defaultdict(list)
+        self._starts: dict[tuple, list[_Start]] = defaultdict(list)
         self._paused_until: dict[tuple, float] = defaultdict(float)
 
     def demand(self, holds: object, law: str, evidence: object) -> None:
@@ -111,9 +120,17 @@ class Witness:
             self._paused_until[owner] = max(self._paused_until[owner], self._clock.monotonic() + seconds)
             self.reached["pause"] += 1
 
-    def note_crash(self) -> None:
+    def note_crash(self, stored: Iterable[StoredTask]) -> None:
+        """S14.21: the pauses go on whose refusals the stored tasks show."""
         with self._lock:
             self.life += 1
+            for task in stored:
+                if task.status is TaskStatus.RETRY_SCHEDULED and task.last_failure.refusals:
+                    owner = self.life, self._latest[task.idempotency_key].limited
+                    until = (
+                        self._clock.monotonic() + (task.next_attempt_at - self._clock.now()).total_seconds()
+                    )
+                    self._paused_until[owner] = max(self._paused_until[owner], until)
             self.end_calls()
             self._open.clear()
 
@@ -195,9 +212,10 @@ class Witness:
         # The clock may move while a thread is on its way, so its start is known only to lie after its claims.
         now = self._clock.now()
         earliest = max(map(self.claimed_at.get, call.items)) if call.function.form == "plain" else now
-        starts = self._starts[call.life, key]
-        starts.append(earliest)
-        within = sum(now - one < rate.per for one in starts)
+        starts = self._starts[key]
+        starts.append(_Start(earliest, min(map(self.claimed_at.get, call.items)), call.life))
+        # S14.21: a crash may have come before the write that corrects the time of a start.
+        within = sum(now - (one.at if one.life == call.life else one.claimed_at) < rate.per for one in starts)
         self.demand(within <= rate.starts, "S35.6 a rate counts each call", call)
 
     def _judge_repetitions(self, call: Call) -> None:
