@@ -70,6 +70,10 @@ class Program:
         self._id_of: dict[str, str] = {}
         self._endings: dict[str, asyncio.Future[Act]] = {}
         self._paused_until: dict[str, float] = {}
+        self._may_be_paused_until: dict[str, float] = {}
+        # The kinds whose last pause has begun in this step, and those with a pause before the clock went back.
+        self._just_paused: set[str] = set()
+        self._set_back: set[str] = set()
         self._throttled: dict[str, str] = {}
         self._may_be_unpaused: set[str] = set()
         self._hurried: set[str | None] = set()
@@ -115,7 +119,15 @@ class Program:
             and (record.next_attempt_at is None or record.next_attempt_at <= self.clock.now())
             and not record.held
             and (record.type != "gated" or self.gate.is_open)
-            and not self._is_paused(record.type)
+            and self.clock.monotonic() >= self._may_be_paused_until.get(record.type, 0)
+            and not self._has_head_start(record.type)
+        )
+
+    def _has_head_start(self, kind: str) -> bool:
+        """S14.18: whether a task that was refused five times in a row is running."""
+        running = [one for one in self._witness.listed.values() if one.status is TaskStatus.RUNNING]
+        return any(
+            one.type == kind and one.last_failure and one.last_failure.refusals >= 5 for one in running
         )
 
     def _is_paused(self, kind: str) -> bool:
@@ -125,6 +137,7 @@ class Program:
         """Return the answer or the error of each act, and all tasks once the queue rests."""
         self._hurried = {act.target for act in step if act.verb in ("retry", "replay", "reschedule")}
         self._excuse_early_ends()
+        self._just_paused.clear()
         answers = asyncio.gather(*(_outcome(self._act(act)) for act in step))
         await settle()
         while not answers.done():
@@ -139,7 +152,17 @@ class Program:
 
     def _excuse_early_ends(self) -> None:
         # Only if its call succeeds does a step end the pause of a task (S14.19). The queue walk judges that.
-        self._may_be_unpaused.update(kind for name, kind in self._throttled.items() if name in self._hurried)
+        active = {call.name for call in self._witness.listed.active}
+        self._may_be_unpaused.update(
+            kind
+            for name, kind in self._throttled.items()
+            # Once a task is deleted, a call for any other may end its pause.
+            if name in self._hurried or (self._hurried and name not in active)
+        )
+
+    def _note_new_consumer(self) -> None:
+        """S14.21: a pause that was stored by a clock that was ahead may begin again."""
+        self._may_be_paused_until |= dict.fromkeys(self._set_back, self.clock.monotonic() + MINUTE)
 
     async def rest(self) -> None:
         await settle()
@@ -175,15 +198,18 @@ class Program:
                 self.clock.advance(timedelta(**act.options))
             case "set clock back":
                 self.clock.set(self.clock.now() - timedelta(**act.options))
+                self._set_back.update(self._may_be_paused_until)
             case "switch gate":
                 (self.gate.close if self.gate.is_open else self.gate.open)()
             case "stop":
                 await self.queue.stop(grace=0)
             case "start" if not self.is_started:
+                self._note_new_consumer()
                 await self.queue.start()
             case "crash" if self.is_started:
                 await crash(self.queue)
-                self._paused_until.clear()
+                # S14.21: a pause outlasts the crash, unless that has come before the write.
+                self._may_be_unpaused |= self._just_paused
                 self.queue = self._make_queue(self._storage)
             case "begin enqueue" if self._uncommitted is None:
                 release = self._slow_storage.gate("apply").release
@@ -277,10 +303,12 @@ class Program:
             case "raise" if self._setting.raises_retry_after:
                 if not self._is_paused(kind):
                     self._may_be_unpaused.discard(kind)
+                    self._throttled = {name: one for name, one in self._throttled.items() if one != kind}
                 self._throttled[act.target] = kind
                 # A call of the same step may reach the queue after this error.
                 self._excuse_early_ends()
-                self._paused_until[kind] = self.clock.monotonic() + MINUTE
+                self._paused_until[kind] = self._may_be_paused_until[kind] = self.clock.monotonic() + MINUTE
+                self._just_paused.add(kind)
                 self._witness.reached["pause"] += 1
                 raise RetryAfter(MINUTE)
             case "raise":

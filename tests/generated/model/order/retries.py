@@ -4,6 +4,7 @@ The two differ where enqueues have overlapped, and where the first task of an or
 """
 
 from collections.abc import Collection
+from datetime import datetime
 
 from durable_queue import StoredTask, TaskStateError, TaskStatus
 from tests.generated.model.order.facts import Call, Listing, demand
@@ -55,10 +56,22 @@ class Retry:
         demand(reasons, JUSTIFIED, str(error))
         self._reached.update(f"retry refused: {reason}" for reason in reasons)
 
-    def judge_success(self, asked: Collection[Call], *, may_skip: bool) -> None:
+    def judge_success(self, asked: Collection[Call], now: datetime, *, may_skip: bool) -> None:
         """Take a call for these dead tasks that has not raised."""
         for call in self._before.dead:
-            if call not in self._after.dead:
+            task = self._before[call]
+            if (
+                may_skip
+                and call in asked
+                and not task.attempts
+                and task.expires_at
+                and task.expires_at <= now
+            ):
+                # S8.8.
+                demand(
+                    call in self._after.dead, "a retry of many leaves out the late", f"{call} was reopened"
+                )
+            elif call not in self._after.dead:
                 self._judge_reopened(call)
             elif call in asked and call.order and not call.needs:
                 demand(may_skip and self._reason_to_refuse(call), JUSTIFIED, f"{call} was skipped")

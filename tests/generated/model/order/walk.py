@@ -149,7 +149,7 @@ class Walk:
             spreads = is_of_many or "causes" in act.options
             retry.judge_refusal(asked, answer, spreads=spreads)
         elif not isinstance(answer, Exception) and answer != NOT_MADE:
-            retry.judge_success(asked, may_skip=is_of_many)
+            retry.judge_success(asked, self._program.clock.now(), may_skip=is_of_many)
 
 
 def _may_raise(act: Act, error: Exception, *, has_fault: bool) -> bool:
