@@ -1209,6 +1209,9 @@ class Oracle:
             pass
         if self._expire([item for item in self._overdue() if item.id in noticed]):
             self.rest(after_fault=after_fault)
+        self._waited = {
+            one for one in self._waited & self.items.keys() if self._lets_another_go_first(self.items[one])
+        }
         if not self._is_prompt and any(item.id in noticed for item in active):
             # Such a storage finds expired tasks in an order of its own, so any of them may have come first.
             blocked = [
@@ -1355,14 +1358,9 @@ class Oracle:
         ready = [item for item in ready if not self._lets_another_go_first(item)]
         if not ready or self.is_paused or len(self.running) >= self._slots:
             return False
-        first, started = (
-            min(ready, key=_rank),
-            next((one for one in ready if one.id == self._next_start()), None),
-        )
-        if started and all(
-            self._may_pass(started, one, after_fault) for one in ready if _rank(one) < _rank(started)
-        ):
-            first = started
+        if started := next((one for one in ready if one.id == self._next_start()), None):
+            ready = [one for one in ready if one is started or not self._may_pass(started, one, after_fault)]
+        first = min(ready, key=_rank)
         if first in self._overdue():
             return self._expire([first])
         if first.every:
@@ -1449,6 +1447,9 @@ class Oracle:
             due, next_id = latest if is_made_up else latest + run.every, _next_run_id(run)
             self._add_run(next_id, run.node, run.every, due=due, created=max(self.now, run.place[0]))
             self.items[next_id].held, run.every = run.held, None
+            if is_made_up and not self._is_prompt:
+                # S8.2: such a storage finds the expired run in a claim, which goes on without the next one.
+                self._waited.add(next_id)
 
     def _latest_time(self, run: Item) -> datetime:
         """Return the last time of a schedule that has come; that of its planned run if none has."""
