@@ -14,10 +14,10 @@ from tests.generated.model.stories import story
 from tests.generated.model.times import story_of_late_retries, story_of_rates, story_of_schedules
 from tests.generated.model.walk import go, tell_stories
 
-_EITHER_WAY = (story, story_of_changes, story_of_limits, story_of_repeats)
+_EITHER_WAY = (story, story_of_changes, story_of_limits, story_of_repeats, story_of_late_retries)
 
 STORIES = {
-    False: (*_EITHER_WAY, story_of_pauses, story_of_schedules, story_of_rates, story_of_late_retries),
+    False: (*_EITHER_WAY, story_of_pauses, story_of_schedules, story_of_rates),
     True: (*_EITHER_WAY, story_of_retries, story_of_one_key),
 }
 """The kinds of stories, by whether their tasks have deduplication keys."""

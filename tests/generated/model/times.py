@@ -90,6 +90,7 @@ class _Dice(Random):
             type=type_,
             lane=self.choice(("a", "b")) if type_ == "limited" else None,
             priority=self._maybe(0.2, 1),
+            deduplication_key=self._maybe(0.2, "d1", "d2"),
             group=self._maybe(0.6, "g1", "g2"),
             expires_in=self._maybe(self._limited, HOUR, 2 * HOUR, 3 * HOUR),
             try_for=self._maybe(self._limited, HOUR, 2 * HOUR, 5 * HOUR),

@@ -46,6 +46,8 @@ def judge(step: Step) -> None:
             _replaces_only_what_has_not_started(step, act, answer)
         elif isinstance(act, Retried):
             _reopens_nothing_outdated(step)
+            late = [task.id for task in step.reopened if step.was_late(step.before[task.id])]
+            assert act.renews or not late, f"a retry of many reopens {late}, whose time is over (S8.8)"
             if answer != "StorageError":
                 _reopens_what_is_current(step, act)
             if act.with_dependents:
@@ -257,8 +259,9 @@ def _reopens_nothing_outdated(step: Step) -> None:
 
 
 def _reopens_what_is_current(step: Step, act: Retried) -> None:
-    """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if it is outdated or lacks its key."""
+    """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if it is outdated, late or lacks its key."""
     calls = _outdated_calls(step, act.is_chosen)
+    calls += [] if act.renews else filter(step.was_late, step.before.values())
     excused = {*below(step.before, calls), *(call.id for call in calls)}
     completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
     for task in step.before.values():
@@ -269,13 +272,18 @@ def _reopens_what_is_current(step: Step, act: Retried) -> None:
 
 
 def _takes_the_dependents_along(step: Step, act: Retried) -> None:
-    """S6.8: what fell only with a chosen task comes back with it, unless it is outdated or lacks its key."""
+    """S6.8: what fell only with a chosen task comes back with it, unless it is outdated, late or lacks its key."""
     chosen = {task.id for task in step.reopened if act.is_chosen(step.before[task.id])}
     completed = {task.id for task in step.before.values() if task.status is TaskStatus.COMPLETED}
     # A part of a tree may have to stay ended with the task that has the key.
     keyed = [task for task in step.before.values() if task.deduplication_key and has_failed(task)]
-    outdated = _outdated_calls(step, act.is_chosen)
-    excused = {*below(step.before, keyed + outdated), *(call.id for call in outdated)}
+    left_out = _outdated_calls(step, act.is_chosen) + [
+        task
+        for task in filter(step.was_late, step.before.values())
+        # S8.8: only a parent, a child or an input gets new time.
+        if not (act.renews and (task.is_owned or task.children))
+    ]
+    excused = {*below(step.before, keyed + left_out), *(call.id for call in left_out)}
     for task in filter(has_fallen, step.before.values()):
         open_ = set(task.depends_on) - completed
         if open_ and open_ <= chosen and task.id not in excused:

@@ -31,10 +31,12 @@ class Retried(NamedTuple):
     Attributes:
         is_chosen: whether the call surely asks for a failed or cancelled task.
         with_dependents: whether it also asks for what has ended because of those tasks.
+        renews: whether it gives new time to a task whose limit has passed.
     """
 
     is_chosen: Callable[[StoredTask], bool]
     with_dependents: bool = False
+    renews: bool = True
 
 
 class Purged:
@@ -79,6 +81,11 @@ class Step:
             return task.status is not TaskStatus.RUNNING and task.children is None
         is_unstarted = task.attempts == 0 and task.status is not TaskStatus.RUNNING
         return is_unstarted and task.expires_at is not None and task.expires_at <= self.now
+
+    def was_late(self, task: StoredTask) -> bool:
+        """S8.8: whether a task had ended before the step, and has a limit that has passed."""
+        limits = task.try_until, None if task.attempts else task.expires_at
+        return has_failed(task) and any(limit and limit <= self.now for limit in limits)
 
     def is_new(self, task_id: str) -> bool:
         return task_id in self.after and task_id not in self.before
