@@ -209,12 +209,10 @@ async def test_a_function_that_is_passed_after_the_start_misses_no_day(make_queu
 
 @atomic_only
 @pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
-async def test_a_run_that_another_program_skips_does_not_hand_on_its_call(
-    come_back, make_queue, clock, notes, keys
-):
+async def test_a_run_that_another_program_skips_does_not_hand_on_its_call(make_queue, clock, notes, keys):
     """S18.7: that program has neither the function nor the key."""
-    queue = await come_back(of_day, HOUR, queue_options={"encryption": keys}, every=DAY)
-    [planned] = await queue.schedules()
+    queue = make_queue(work=notes, encryption=keys)
+    planned = await queue.schedule("job", of_day, every=DAY)
     await make_queue().cancel(planned.task_id)
 
     await queue.start()
