@@ -663,6 +663,13 @@ class Oracle:
         """Take the order of the latest starts. It decides only what the clauses leave open."""
         self._starts = ids
 
+    def learn_outlasted(self, edges: Mapping[str, Collection[str]]) -> None:
+        """Take the dependencies of runs. No clause says whether a run has outlasted a task that ends in the same step."""
+        ended = {one for name, one in self.events if name in ("TaskCompleted", "TaskFailed", "TaskCancelled")}
+        for run in [item for item in self.items.values() if item.is_run and item.children]:
+            tree = {one.id for one in self._below([run], lambda _: True)} - run.taken
+            run.outlasted = (run.outlasted - ended) | (ended & tree).intersection(edges.get(run.id, ()))
+
     def cancel_group(self, group: str, *, force: bool | None = None) -> int:
         """S6.2, S6.9, S23.7."""
         members = self._chosen(None, group)
