@@ -667,7 +667,7 @@ class Oracle:
         """Take the dependencies of runs. No clause says whether a run has outlasted a task that ends in the same step."""
         ended = {one for name, one in self.events if name in ("TaskCompleted", "TaskFailed", "TaskCancelled")}
         for run in [item for item in self.items.values() if item.is_run and item.children]:
-            tree = {one.id for one in self._below([run], lambda _: True)} - run.taken
+            tree = {one.id for one in self._below([run], lambda _: True)} - run.taken | run.outlasted
             run.outlasted = (run.outlasted - ended) | (ended & tree).intersection(edges.get(run.id, ()))
 
     def cancel_group(self, group: str, *, force: bool | None = None) -> int:
