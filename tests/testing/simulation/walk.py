@@ -11,6 +11,7 @@ import sys
 import tempfile
 import time
 from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 
@@ -21,6 +22,7 @@ from durable_queue import (
     MemoryQueueStorage,
     QueueStateError,
     RateLimit,
+    RetryAfter,
     TaskContext,
     task,
 )
@@ -28,6 +30,8 @@ from durable_queue.testing import FlakyStorage, advance, collect_events, crash, 
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.testing.simulation import workflow
 from tests.testing.simulation.workflow import calls, note
+
+rated_starts = []
 
 
 def timed(seconds, began):
@@ -65,9 +69,17 @@ def cached(number: int) -> int:
 
 @task(rate_limit=RateLimit(1, per=5), max_concurrent=2, requires={"online"})
 async def limited(number: int) -> int:
+    rated_starts.append(TaskContext.current().now())
     await asyncio.sleep(number)
     note(f"limited {number}")
     return number
+
+
+@task(retries=1)
+async def refused(number: int) -> None:
+    note(f"refused {number}")
+    if number % 2 and TaskContext.current().attempt == 1:
+        raise RetryAfter(number * 5)
 
 
 @task
@@ -91,7 +103,7 @@ def outside(number: int) -> None:
     note(context.hand_off(deadline=context.now() + timedelta(seconds=number)))
 
 
-FUNCTIONS = [plain, coroutine, cached, limited, parent, postponing, outside]
+FUNCTIONS = [plain, coroutine, cached, limited, parent, postponing, outside, refused]
 
 
 class Story:
@@ -137,6 +149,7 @@ class Story:
             lambda: queue.hold(task_id, interrupt=pick([False, True])),
             lambda: queue.release(task_id),
             lambda: queue.retry(task_id),
+            lambda: queue.retry_group("group"),
             lambda: queue.reschedule(task_id, delay=seconds),
             lambda: queue.schedule("often", cached.bind(1), every=25),
             pick([self.gate.open, self.gate.close]),
@@ -157,6 +170,7 @@ class Story:
                 {},
                 {"delay": 10},
                 {"expires_in": 5},
+                {"group": "group", "try_for": 10},
                 {"priority": 1},
                 {"group": "group"},
                 {"group": "group", "in_order": "skip_failed"},
@@ -178,8 +192,12 @@ class Story:
 
 def history(seed, new_storage):
     calls.clear()
+    rated_starts.clear()
     with simulate(seed=seed, sleeps_in=[sys.modules[__name__]], max_jumps=60) as clock:
-        return [*map(repr, Story(seed, new_storage, clock).play()), *map(repr, calls)]
+        entries = [*map(repr, Story(seed, new_storage, clock).play()), *map(repr, calls)]
+    gaps = [(later - earlier).total_seconds() for earlier, later in pairwise(rated_starts)]
+    assert min(gaps, default=5) >= 5, f"story {seed}: the rate has not held over a restart (S14.21)"
+    return entries
 
 
 def first_difference(seed):
