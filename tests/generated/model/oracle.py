@@ -664,7 +664,7 @@ class Oracle:
         self._starts = ids
 
     def learn_outlasted(self, edges: Mapping[str, Collection[str]]) -> None:
-        """Take the dependencies of runs. No clause says whether a run has outlasted a task that ends in the same step."""
+        """Take the edges of runs. No clause says whether a run has outlasted a task that ends in the same step."""
         ended = {one for name, one in self.events if name in ("TaskCompleted", "TaskFailed", "TaskCancelled")}
         for run in [item for item in self.items.values() if item.is_run and item.children]:
             tree = {one.id for one in self._below([run], lambda _: True)} - run.taken | run.outlasted

@@ -259,7 +259,7 @@ def _reopens_nothing_outdated(step: Step) -> None:
 
 
 def _reopens_what_is_current(step: Step, act: Retried) -> None:
-    """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if it is outdated, late or lacks its key."""
+    """S6.3, S6.6, S6.16: a chosen task that nothing blocks stays ended only if outdated, late or without its key."""
     calls = _outdated_calls(step, act.is_chosen)
     calls += [] if act.renews else filter(step.was_late, step.before.values())
     excused = {*below(step.before, calls), *(call.id for call in calls)}
