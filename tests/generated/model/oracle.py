@@ -1308,12 +1308,18 @@ class Oracle:
         return bool(item.outlasts)
 
     def _expires_with_its_children(self, item: Item) -> bool:
-        """S8.6: each child that keeps a parent from completing has expired with the parent's own limit."""
+        """S8.6: each child that keeps a parent from completing has expired with the limit that it has inherited."""
+
+        def has_inherited(child: Item) -> bool:
+            if child.limit is None:
+                return False
+            return (
+                child.limit == item.limit or child.limit - child.limits_from == item.limit - item.limits_from
+            )
+
         blockers = map(self.items.get, self._blockers(item))
-        return (
-            bool(item.children)
-            and (item.limit or NEVER) <= self.now
-            and all(one and _dead_reason(one) == "expired" and one.limit == item.limit for one in blockers)
+        return bool(item.children and item.limit) and all(
+            one and _dead_reason(one) == "expired" and has_inherited(one) for one in blockers
         )
 
     def _roots_of(self, item: Item) -> frozenset[str]:
