@@ -58,7 +58,7 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
         ):
             # Once released it stays so.
             continue
-        if fell and _may_have_been_skipped(history, stored, task):
+        if fell and (_may_have_been_skipped(history, stored, task) or _was_late_for_a_retry(history, task)):
             continue
         others = {other.id: other.status.value for other in stored.values() if other is not task}
         # A successor only waits for the last holder of its key to end, however that is (S2.10).
@@ -72,6 +72,12 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
             expected = expected_status(task.id, edges, policies, others)
         if shown != expected:
             yield f"{told(task)} should be {expected} by its dependencies"
+
+
+def _was_late_for_a_retry(history: History, task: StoredTask) -> bool:
+    """S8.8: the retry of a dependency leaves a dependent ended if its time is over."""
+    times = [history.time_of(ask.place) for ask in history.about("retry")]
+    return task.expires_at is not None and any(task.expires_at <= time for time in times)
 
 
 def _may_have_been_skipped(history: History, stored: Stored, task: StoredTask) -> bool:
