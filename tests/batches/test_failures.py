@@ -327,6 +327,9 @@ async def test_the_tasks_of_a_call_that_is_throttled_again_keep_their_retries(ne
     ids = await shop.add(range(20))
     await shop.run()
     await advance(shop.queue, clock, 60)
+    assert [*map(len, shop.calls)] == [20] * 13
 
-    assert [*map(len, shop.calls)] == [20] * 11
+    await advance(shop.queue, clock, 3600)
+
+    assert [*map(len, shop.calls)] == [20] * 26
     assert set(await statuses(shop.queue, ids)) == {"failed"}

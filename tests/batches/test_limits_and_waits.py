@@ -1,5 +1,6 @@
 """Limits count calls, and a call that is not full makes the next one wait."""
 
+import asyncio
 import threading
 
 import pytest
@@ -256,7 +257,7 @@ async def test_repetitions_beside_a_full_call_complete_without_the_rate(new_shop
 
 
 @memory_only
-async def test_a_drain_with_retries_ends_the_wait_beside_a_task_that_waits_for_a_rate(new_shop):
+async def test_a_drain_with_retries_ends_the_wait_beside_a_task_that_waits_for_a_rate(new_shop, clock):
     """S35.9."""
     shop = new_shop(3, wait=600)
     shop.queue.add_rate_limit("slow", RateLimit(1, per=100), types=[shop.other])
@@ -265,9 +266,12 @@ async def test_a_drain_with_retries_ends_the_wait_beside_a_task_that_waits_for_a
     await shop.run()
     await shop.add([2])
 
-    await shop.queue.drain(retries=True)
+    draining = asyncio.create_task(shop.queue.drain(retries=True))
+    await eventually(lambda: [2] in shop.calls)
+    clock.advance(100)
+    await draining
 
-    assert shop.calls == [[1], "other", [2]]
+    assert shop.calls == [[1], "other", [2], "other"]
 
 
 @memory_only

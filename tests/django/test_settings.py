@@ -115,7 +115,8 @@ def test_the_checks_name_each_task_with_wrong_options(project):
         "every=60": "missing a required argument: 'host'",
     }
     for number, options in enumerate(mistakes):
-        project.append("shop/tasks.py", f"@task\n@options({options})\ndef wrong{number}(host): pass")
+        parameter = "" if "cron" in options else "host"
+        project.append("shop/tasks.py", f"@task\n@options({options})\ndef wrong{number}({parameter}): pass")
     project.append("shop/tasks.py", "@options(every=60)\ndef wrong6(): pass")
 
     lines = [line for line in project.manage("check", status=1).stderr.splitlines() if "wrong" in line]

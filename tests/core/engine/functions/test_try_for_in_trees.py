@@ -3,7 +3,7 @@
 import pytest
 
 from durable_queue import TaskFailedError
-from durable_queue.testing import advance, run_until_idle
+from durable_queue.testing import advance
 from tests.core.engine.common import HOUR, MINUTE, assert_task, atomic_only, tries
 from tests.core.engine.functions.samples import (
     broken,
@@ -56,20 +56,18 @@ async def test_only_children_without_a_key_get_the_limit(queue, clock):
     }
 
 
-async def test_a_parent_fails_by_an_expired_grandchild_and_its_retry_has_no_limit(queue, clock):
+async def test_a_parent_expires_with_the_error_of_its_grandchild_and_can_be_retried(queue, clock):
     """S8.6, S8.7."""
     child = returning(lambda: failing("a").output, "child")
     parent = await run(queue, returning(lambda: child.output), try_for=LIMIT)
 
     await advance(queue, clock, LIMIT)
 
-    assert_task(await queue.get_task(parent.id), "failed", error_type="DependencyFailedError")
+    assert_task(await queue.get_task(parent.id), "cancelled", error_type="TaskExpiredError")
     with pytest.raises(TaskFailedError, match="TaskExpiredError, after ConnectionError on attempt 1"):
         await queue.result(parent.id)
-    await queue.retry(parent.id)
-    await run_until_idle(queue)
     broken.clear()
-    await advance(queue, clock, HOUR)
+    await queue.retry(parent.id)
     assert (await queue.result(parent.id))["url"] == "a"
 
 
@@ -103,5 +101,5 @@ async def test_nothing_starts_of_what_an_attempt_returns_after_the_limit(queue, 
     clock.advance(LIMIT)
     gates["late"].set()
 
-    assert_task(await queue.wait(parent), "failed")
+    assert_task(await queue.wait(parent), "cancelled")
     assert (calls, await statuses_of(queue, fetch)) == (["parent"], ["cancelled"])

@@ -76,6 +76,7 @@ async def test_a_retry_gives_new_time_to_a_task_whose_expiry_no_consumer_has_see
     assert_task(await queue.get_task(task_id), "retryScheduled", attempts=2, try_until=clock.now() + HOUR)
 
 
+@atomic_only
 @pytest.mark.parametrize("has_started", [False, True])
 async def test_expires_in_counts_again_only_for_a_task_that_has_not_started(make_queue, clock, has_started):
     """S8.7."""
