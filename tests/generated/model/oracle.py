@@ -1311,11 +1311,10 @@ class Oracle:
         """S8.6: each child that keeps a parent from completing has expired with the limit that it has inherited."""
 
         def has_inherited(child: Item) -> bool:
-            if child.limit is None:
-                return False
-            return (
-                child.limit == item.limit or child.limit - child.limits_from == item.limit - item.limits_from
-            )
+            if child.limit is None or not child.is_owned:
+                return child.limit == item.limit
+            length = item.limit - item.limits_from
+            return child.limit == item.limit or child.limit - child.limits_from == length
 
         blockers = map(self.items.get, self._blockers(item))
         return bool(item.children and item.limit) and all(
