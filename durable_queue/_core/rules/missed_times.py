@@ -35,7 +35,7 @@ class ScheduleFunction:
     def first_wanted(self, rule: ScheduleRule, first: datetime, now: datetime) -> datetime:
         """Return the earliest of the missed times from `first` on whose call no later one gives."""
         if self._first is None or not self._first <= first < self._wanted[-1] <= now:
-            times = _latest_times(rule, first, now, MOST_MISSED)
+            times = latest_times(rule, first, now, MOST_MISSED)
             if times[0] != first:
                 self._on_left_out(first, times[0])
             self._first, self._wanted = first, sorted({self._call_at(at): at for at in times}.values())
@@ -67,10 +67,10 @@ def time_to_run(
         return first
     if function is not None:
         return function.first_wanted(rule, first, now)
-    return first if rule.has_function else _latest_times(rule, first, now, 1)[0]
+    return first if rule.has_function else latest_times(rule, first, now, 1)[0]
 
 
-def _latest_times(rule: ScheduleRule, first: datetime, now: datetime, most: int) -> list[datetime]:
+def latest_times(rule: ScheduleRule, first: datetime, now: datetime, most: int) -> list[datetime]:
     """Return the last `most` of the times of a rule from `first` until now."""
     # A rule only tells its next time, and a long absence may have millions. So the search widens backwards.
     span = (rule.every or timedelta(minutes=1)) * most

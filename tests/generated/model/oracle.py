@@ -1311,7 +1311,9 @@ class Oracle:
         """S8.6: each child that keeps a parent from completing has expired with the limit that it has inherited."""
 
         def has_inherited(child: Item) -> bool:
-            if child.limit is None or not child.is_owned:
+            if (child.limit or NEVER) > self.now:
+                return False
+            if not child.is_owned:
                 return child.limit == item.limit
             length = item.limit - item.limits_from
             return child.limit == item.limit or child.limit - child.limits_from == length

@@ -251,6 +251,25 @@ async def test_a_parent_expires_again_after_its_children_were_retried_one_by_one
 
 
 @atomic_only
+async def test_a_child_that_misses_its_own_start_fails_its_parent(make_queue, clock):
+    """S8.6: the parent's limit has not passed."""
+
+    @task
+    async def child() -> None: ...
+
+    @task
+    async def parent() -> None:
+        return child.bind().options(delay=10, expires_in=5).output
+
+    queue = make_queue(tasks=[parent, child])
+    task_id = await queue.enqueue(parent.bind(), try_for=HOUR)
+    await queue.start()
+    await advance(queue, clock, MINUTE)
+
+    assert_task(await queue.get_task(task_id), "failed", error_type="DependencyFailedError")
+
+
+@atomic_only
 async def test_other_work_starts_between_the_expiries_of_a_long_order(make_queue, clock):
     """S8.9: the task behind them runs too."""
     queue = make_queue(other=succeed, gates={"net": ManualGate(is_open=False)})

@@ -157,6 +157,22 @@ async def test_a_flight_neither_skips_a_day_nor_repeats_one(fly_to, make_queue, 
 
 @needs_posix
 @memory_only
+@pytest.mark.parametrize(("line", "days"), [("0 9 1 * *", [1]), ("0 9 * * 1-5", [1, 2, 3, 4])])
+async def test_a_short_flight_repeats_no_run_of_a_line_with_uneven_gaps(
+    fly_to, make_queue, clock, notes, line, days
+):
+    """S18.5: the first of the month is a Tuesday."""
+    schedule = Recurring("job", lambda at: Work(at.astimezone().day), cron=line, timezone="local")
+    for zone, length in ("UTC0", 2.5 * DAY), ("CET-1", 3 * DAY):
+        fly_to(zone)
+        async with make_queue(work=notes, schedules=[schedule]) as queue:
+            await advance(queue, clock, length)
+
+    assert [day for _, day in notes.ran] == days
+
+
+@needs_posix
+@memory_only
 async def test_a_cron_expression_is_in_local_time_unless_the_clock_is_fake(fly_to, make_queue, clock, notes):
     """S18.5."""
     fly_to("PST8PDT")

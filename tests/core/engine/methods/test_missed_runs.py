@@ -112,6 +112,29 @@ async def test_new_times_after_an_absence_lose_no_day(come_back, make_queue, not
     assert days_and_keys(notes) == [(1, 1), (2, 2), (3, 3), (4, 4)]
 
 
+@memory_only
+@pytest.mark.parametrize(
+    ("old_line", "new_line", "later_days"),
+    [
+        ("0 9 * * 1-5", "0 8 * * 1-5", [4]),
+        ("0 9 * * *", "0 9 1 * *", []),
+        ("0 */12 * * *", "0 12 * * *", [4, 5]),
+    ],
+)
+async def test_new_times_after_an_absence_repeat_no_day(
+    come_back, make_queue, clock, notes, old_line, new_line, later_days
+):
+    """S18.2: the first missed day is Friday, the fourth."""
+    async with await come_back(of_day, SECOND, cron=old_line) as queue:
+        await advance(queue, clock, 3 * DAY - HOUR)
+    clock.advance(2 * DAY)
+    notes.ran.clear()
+
+    await run_all(make_queue(work=notes, schedules=[Recurring("job", of_day, cron=new_line)]))
+
+    assert [day for _, day in notes.ran] == later_days
+
+
 @atomic_only
 @DAILY
 @pytest.mark.parametrize("is_restarted", [False, True])
