@@ -5,8 +5,17 @@ import asyncio
 import pytest
 
 from durable_queue import Recurring, TaskContext, task
-from durable_queue.testing import advance, run_until_idle
-from tests.core.engine.common import HOUR, MINUTE, atomic_only, next_times, pending, tries
+from durable_queue.testing import WRITES, advance, run_until_idle
+from tests.core.engine.common import (
+    HOUR,
+    MINUTE,
+    SECOND,
+    atomic_only,
+    memory_only,
+    next_times,
+    pending,
+    tries,
+)
 from tests.core.engine.handlers import fail, hand_off
 from tests.helpers.support import Work
 from tests.helpers.waiting import eventually
@@ -62,6 +71,25 @@ async def test_two_runs_that_both_wait_for_a_retry_do_not_block_each_other(make_
     await advance(queue, clock, 30 * MINUTE)
 
     assert len(await queue.dead_letters()) == 2
+
+
+@memory_only
+async def test_a_run_whose_claim_is_refused_is_not_passed(make_queue, flaky, clock, handler, notes):
+    """S18.10, S10.5: a stop has put the run back, and the next one is due."""
+    first = make_queue(work=handler, schedules=[Recurring("job", Work(), every=HOUR)])
+    await first.start()
+    clock.advance(HOUR)
+    await handler.began.wait()
+    await first.stop(grace=0)
+    clock.advance(HOUR)
+    queue = make_queue(storage=flaky, work=notes, max_concurrent_tasks=2)
+    await queue.start(paused=True)
+    flaky.fail(WRITES, times=3)
+
+    await queue.resume()
+    await eventually(lambda: clock.advance(SECOND) or len(notes.keys) == 2)
+
+    assert notes.keys == sorted(notes.keys)
 
 
 class Backup:
