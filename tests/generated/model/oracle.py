@@ -1051,10 +1051,20 @@ class Oracle:
         """S6.17: the tasks that wait for it and need it end as after its cancel."""
         roots_of_last_failure = item.roots
         item.status, item.roots = "cancelled", frozenset([item.id])
+        runs = []
         for other in self._dependents(item.id):
-            if other.status == "waiting" and item.id in self._blockers(other):
+            if other.status != "waiting" or item.id not in self._blockers(other):
+                continue
+            if other.is_run and not other.outlasts:
+                roots = self._roots_of(other)
+                self._end(other, "failed", "DependencyFailedError")
+                other.roots = roots
+                runs.append(other)
+            else:
                 self._judge([other.id])
         item.roots = roots_of_last_failure
+        item.status = "completed"
+        self._cancel_trees(runs)
 
     def _begin_pause(self, item: Item, how: str) -> timedelta:
         """S14.16, S14.17: return the length of this pause, which does not end a longer one."""

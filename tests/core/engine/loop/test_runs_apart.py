@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from durable_queue import Recurring, TaskContext, task
-from durable_queue.testing import WRITES, advance, run_until_idle
+from durable_queue import Recurring, TaskContext, TaskStarted, task
+from durable_queue.testing import WRITES, advance, collect_events, run_until_idle
 from tests.core.engine.common import (
     HOUR,
     MINUTE,
@@ -153,6 +153,34 @@ async def test_a_run_waits_for_the_children_of_the_run_before(make_queue, clock,
     await backup.run_twice(queue, clock, between)
 
     assert backup.most_at_work == 1
+
+
+@atomic_only
+async def test_a_run_that_fails_by_a_child_which_ignores_its_cancel_leaves_no_work(make_queue, clock):
+    """S18.10, S6.17: such a run cannot wait for its tree."""
+    may_return = {"home": asyncio.Event(), "mail": asyncio.Event()}
+
+    @task
+    async def copy(disk: str) -> None:
+        await may_return[disk].wait()
+
+    @task
+    async def back_up() -> list[None]:
+        return [copy.bind(disk).output for disk in may_return]
+
+    schedules = [Recurring("job", back_up.bind(), every=HOUR)]
+    queue = make_queue(tasks=[copy, back_up], schedules=schedules, max_concurrent_tasks=2, stop_grace=0)
+    with collect_events(queue) as events:
+        await queue.start()
+        clock.advance(HOUR)
+        await eventually(lambda: sum(isinstance(one, TaskStarted) for one in events) == 3)
+    home, mail = await queue.get_tasks(status="running")
+
+    await queue.cancel(home.id, force=False)
+    may_return["home"].set()
+    await queue.wait(home.parent_id)
+
+    assert (await queue.get_task(mail.id)).cancel_requested
 
 
 @atomic_only
