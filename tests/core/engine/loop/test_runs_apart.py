@@ -169,7 +169,7 @@ async def test_a_run_that_fails_by_a_child_which_ignores_its_cancel_leaves_no_wo
         return [copy.bind(disk).output for disk in may_return]
 
     schedules = [Recurring("job", back_up.bind(), every=HOUR)]
-    queue = make_queue(tasks=[copy, back_up], schedules=schedules, max_concurrent_tasks=2, stop_grace=0)
+    queue = make_queue(tasks=[copy, back_up], schedules=schedules, max_concurrent_tasks=2)
     with collect_events(queue) as events:
         await queue.start()
         clock.advance(HOUR)
@@ -180,7 +180,9 @@ async def test_a_run_that_fails_by_a_child_which_ignores_its_cancel_leaves_no_wo
     may_return["home"].set()
     await queue.wait(home.parent_id)
 
-    assert (await queue.get_task(mail.id)).cancel_requested
+    record = await queue.get_task(mail.id)
+    may_return["mail"].set()
+    assert record.cancel_requested
 
 
 @atomic_only
