@@ -4,9 +4,9 @@ import math
 
 import pytest
 
-from durable_queue import DeadReason, ManualGate, TaskStateError, task
+from durable_queue import DeadReason, ManualGate, TaskFailedError, TaskStateError, run, task
 from durable_queue._operator.change import Change
-from durable_queue.testing import FAKE_START, advance, collect_events
+from durable_queue.testing import FAKE_START, advance, collect_events, simulate
 from tests.core.engine.common import (
     DAY,
     HOUR,
@@ -285,3 +285,18 @@ async def test_other_work_starts_between_the_expiries_of_a_long_order(make_queue
     assert [event.task_id for event in events].index(other) <= 101
     assert await statuses(queue, [last, other]) == ["completed"] * 2
     assert (await queue.counts())["cancelled"] == 350
+
+
+@pytest.mark.medium
+def test_a_new_start_of_a_script_gives_an_expired_call_the_same_length_again(tmp_path):
+    """S8.8."""
+
+    @task(retry_policy=ENDLESS)
+    def notify() -> None:
+        raise ConnectionError
+
+    with simulate() as clock:
+        for hours in 1, 2:
+            with pytest.raises(TaskFailedError, match="TaskExpiredError"):
+                run(notify.bind().options(try_for=HOUR), tmp_path / "run.db", tasks=[notify])
+            assert clock.now() == FAKE_START + hours * HOUR
