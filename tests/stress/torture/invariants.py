@@ -36,10 +36,17 @@ def enqueued_tasks_are_there(history: History, stored: Stored) -> Iterator[str]:
             yield f"of {ask.verb} without an answer there is {names & asked}, there is not {asked - names}"
 
 
-def no_verdict_is_due(_: History, stored: Stored) -> Iterator[str]:
+def no_verdict_is_due(history: History, stored: Stored) -> Iterator[str]:
     """S4.7: no task waits behind dependencies that have ended."""
     for task_id in stranded(stored):
-        yield f"{told(stored[task_id])} waits although its dependencies have ended"
+        if not _awaits_its_expiry(history, stored[task_id]):
+            yield f"{told(stored[task_id])} waits although its dependencies have ended"
+
+
+def _awaits_its_expiry(history: History, task: StoredTask) -> bool:
+    """S8.9: a kill may come between two slices of expiries."""
+    is_overdue = task.expires_at is not None and task.expires_at <= history.time_of(len(history.lines) - 1)
+    return is_overdue and task.status == "waiting" and task.deduplication_key is None
 
 
 def statuses_follow_from_dependencies(history: History, stored: Stored) -> Iterator[str]:
@@ -50,6 +57,8 @@ def statuses_follow_from_dependencies(history: History, stored: Stored) -> Itera
         has_begun = task.attempts > 0 or any(history.places(task.id, "start"))
         if (_ended_by_itself(task) and not has_begun) or not stored.keys() >= set(task.depends_on):
             # Nobody had to judge it, or what it was judged by has been deleted since.
+            continue
+        if _awaits_its_expiry(history, task):
             continue
         fell = task.status.is_terminal and not _ended_by_itself(task)
         shown = task.status.value if fell or task.status.value == "waiting" else "pending"
