@@ -29,6 +29,10 @@ def declare(queue):
     queue.schedule("inbox", upload.bind("inbox"), every=timedelta(hours=20))
 
 
+def declare_with_limit(queue):
+    queue.schedule("logs", log_of, cron="0 2 * * *", expires_in=timedelta(hours=12))
+
+
 def three_days_later(queue):
     clock.advance(timedelta(days=3, hours=12))
 

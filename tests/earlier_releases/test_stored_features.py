@@ -54,6 +54,15 @@ def test_schedules_of_0_9_0_go_on_at_their_times_and_make_up_only_what_is_missed
     ]
 
 
+def test_an_expired_run_of_0_9_0_gives_its_place_to_the_latest_missed_time(call):
+    """S18.3."""
+    call("0.9.0", "scheduled", "declare_with_limit")
+
+    assert call("this", "scheduled", "three_days_later", "declare_with_limit", "work") == [
+        "log of 4 at 04 12:00"
+    ]
+
+
 @pytest.mark.parametrize("release", since("0.9.0"))
 def test_a_failure_still_stops_a_strict_order(call, release):
     """S32.10, S32.11, C21.4."""

@@ -144,7 +144,8 @@ async def test_a_cancelled_and_an_expired_task_can_be_retried(make_queue, clock,
             await handler.began.wait()
             assert not handler.contexts[-1].cancellation_requested
             handler.released.set()
-        assert_task(await queue.wait(task_id), "completed", attempts=1)
+        expires_at = clock.now() + HOUR / 2 if task_id == expired else None
+        assert_task(await queue.wait(task_id), "completed", attempts=1, expires_at=expires_at)
 
 
 async def test_a_new_policy(queue):
