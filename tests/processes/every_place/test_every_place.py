@@ -110,9 +110,10 @@ def test_a_call_is_stored_as_a_start_of_its_rate(place):
     place.queue.start()
     place.register(**options)
 
-    [reason] = place.queue.explain(place.enqueue(cases.swap_tenant)).reasons
+    reasons = place.queue.explain(place.enqueue(cases.swap_tenant)).reasons
 
-    assert reason.kind is ReasonKind.RATE
+    # After a start, the gate of a cluster is closed until its scheduler has answered.
+    assert [one.kind for one in reasons if one.kind is not ReasonKind.GATE] == [ReasonKind.RATE]
 
 
 def test_a_failure_keeps_the_traceback_with_its_causes(place):
