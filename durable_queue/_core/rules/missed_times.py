@@ -63,11 +63,16 @@ def time_to_run(
     if rule.set_back_from is not None and first < rule.set_back_from <= now:
         # The clock is right again. The times that it has jumped over were not missed, and some have had their runs.
         first = rule.next_after(rule.set_back_from)
-    if not rule.makes_up or first > now or rule.next_after(first, first) > now:
+    if not has_missed_more(rule, first, now):
         return first
     if function is not None:
         return function.first_wanted(rule, first, now)
     return first if rule.has_function else latest_times(rule, first, now, 1)[0]
+
+
+def has_missed_more(rule: ScheduleRule, first: datetime, now: datetime) -> bool:
+    """Whether a time after `first` has passed too, and may get a run."""
+    return rule.makes_up and first <= now and rule.next_after(first, first) <= now
 
 
 def latest_times(rule: ScheduleRule, first: datetime, now: datetime, most: int) -> list[datetime]:

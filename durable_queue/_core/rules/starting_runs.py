@@ -9,9 +9,9 @@ from durable_queue._core.rules.claims import claim
 from durable_queue._core.rules.concluding import conclude
 from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.failures import failure_of, parked_failure
-from durable_queue._core.rules.missed_times import ScheduleFunction, time_to_run
+from durable_queue._core.rules.missed_times import ScheduleFunction, has_missed_more, time_to_run
 from durable_queue._core.rules.outcomes import Failed
-from durable_queue._core.rules.runs import has_same_call, schedule_name_of, time_of, with_call
+from durable_queue._core.rules.runs import has_same_call, schedule_name_of, time_of, with_call, without_call
 from durable_queue._core.rules.scheduling import moved
 from durable_queue._core.rules.transaction import Transaction
 
@@ -33,14 +33,17 @@ async def prepare_run(
     run, function = ready, functions.get(schedule_name_of(ready))
     if run.is_encrypted:
         return run
-    if run.schedule is not None and run.next_attempt_at is not None:
+    if (rule := run.schedule) is not None and run.next_attempt_at is not None:
         # The plan of the next run reports a rule that this program cannot read (S18.9).
         with suppress(ImportError, ValueError):
-            at = time_to_run(run.schedule, function, run.next_attempt_at, tx.now)
-            run = run if at == run.next_attempt_at else moved(run, run.schedule, at, function)
+            at = time_to_run(rule, function, run.next_attempt_at, tx.now)
+            run = run if at == run.next_attempt_at else moved(run, rule, at, function)
             if at > tx.now:
                 tx.put(transitions.changed(run, updated_at=tx.now))
                 return None
+            if function is None and rule.has_function and has_missed_more(rule, at, tx.now):
+                # Only the function can tell whether a later time gives the same call, which would then run twice.
+                run = without_call(run)
     if run.lacks_call and function is None:
         tx.put(transitions.park(run, parked_failure(run, _NO_FUNCTION, at=tx.now), tx.now))
         return None

@@ -216,18 +216,25 @@ async def test_a_failed_write_neither_loses_nor_repeats_a_missed_run(come_back, 
 
 
 @atomic_only
-async def test_a_function_that_is_passed_after_the_start_misses_no_day(make_queue, clock, notes):
-    """S18.7: the stored run starts before the queue has the function."""
-    await make_queue(work=notes).schedule("job", of_day, every=DAY)
-    clock.advance(3 * DAY)
-    queue = make_queue(work=notes)
+@pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(
+    ("call", "days", "runs"),
+    [(of_day, 1, [(2, 2)]), (of_day, 3, [(2, 2), (3, 3), (4, 4)]), (lambda _: Work(7), 3, [(7, 4)])],
+    ids=["one time", "different calls", "equal calls"],
+)
+async def test_a_function_that_is_passed_after_the_start_gets_the_same_runs(
+    make_queue, clock, notes, keys, call, days, runs
+):
+    """S18.3, S18.7."""
+    await make_queue(work=notes, encryption=keys).schedule("job", call, every=DAY)
+    clock.advance(days * DAY)
+    queue = make_queue(work=notes, encryption=keys)
     await run_all(queue)
-    assert days_and_keys(notes) == [(2, 2)]
 
-    await queue.schedule("job", of_day, every=DAY)
+    await queue.schedule("job", call, every=DAY)
     await queue.drain()
 
-    assert days_and_keys(notes) == [(2, 2), (3, 3), (4, 4)]
+    assert days_and_keys(notes) == runs
 
 
 @atomic_only
