@@ -625,7 +625,7 @@ class Oracle:
             self._add_run(task_id, node, every, due=self.now + every, created=self.now)
             return self.now + every
         before = copy.copy(run)
-        keeps_time = run.every == every and not self._is_misplanned(run)
+        keeps_time = run.due <= self.now or (run.every == every and not self._is_misplanned(run))
         run.node, run.every = node, every
         run.place = (min(run.place[0], self.now), *run.place[1:])
         self._set_time(run, run.due if keeps_time else self.now + every)

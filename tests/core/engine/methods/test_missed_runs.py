@@ -113,6 +113,19 @@ async def test_new_times_after_an_absence_lose_no_day(come_back, make_queue, not
 
 
 @memory_only
+@pytest.mark.parametrize("times", [{"cron": "0 3 * * *"}, {"cron": "0 9 * * *"}, {"every": 2 * DAY}])
+async def test_new_times_after_an_absence_keep_the_missed_run_of_a_fixed_call(
+    come_back, make_queue, notes, times
+):
+    """S18.2."""
+    await come_back(Work(7), 1.5 * DAY, cron="0 6 * * *")
+
+    await run_all(make_queue(work=notes, schedules=[Recurring("job", Work(7), **times)]))
+
+    assert notes.ran == [(36, 7)]
+
+
+@memory_only
 @pytest.mark.parametrize(
     ("old_line", "new_line", "later_days"),
     [
