@@ -1,12 +1,13 @@
 """Rates and pauses hold across restarts, sleeps and a clock that is set back (S14.8, S14.19 to S14.21)."""
 
-import asyncio
+import sys
 from unittest.mock import ANY
 
 import pytest
 
 from durable_queue import (
     BlockingQueue,
+    FakeQueueClock,
     ManualGate,
     MemoryQueueStorage,
     RateLimit,
@@ -15,6 +16,7 @@ from durable_queue import (
     batched,
     task,
 )
+from durable_queue._core.engine.limits.steady_clock import SteadyClock
 from durable_queue.storage import Capability, ForwardingStorage, SetLimitNotes
 from durable_queue.testing import WRITES, advance, crash, simulate
 from tests.core.engine.common import DAY, HOUR, MINUTE, SECOND, atomic_only, memory_only, run_all
@@ -314,11 +316,11 @@ async def test_a_rate_counts_a_sleep_of_the_computer(queue, clock, notes):
 
     clock.set(clock.now() + 15 * HOUR)
     await advance(queue, clock, 2 * HOUR)
-    last = await queue.enqueue_all([Work(3), Work(4)])
+    await queue.enqueue_all([Work(3), Work(4)])
     await queue.drain()
     # Nothing but the timer tells the queue of this sleep.
     clock.set(clock.now() + DAY)
-    await asyncio.wait_for(queue.wait_all(last), 5)
+    await settle()
 
     assert notes.ran == [(0, 0), (0, 1), (24, 2), (25, 3), (49, 4)]
 
@@ -400,3 +402,22 @@ def test_drain_with_retries_waits_for_no_gate_and_no_later_run(has_children):
         queue.drain(retries=True)
 
         assert (clock.monotonic(), queue.get_task(gated).status) == (3660, "pending")
+
+
+def test_no_thread_sees_a_fake_clock_half_advanced():
+    """S14.20: the tracer stands for a thread that reads the time between any two lines."""
+    clock = FakeQueueClock()
+    steady = SteadyClock(clock, on_set_back=lambda: None)
+
+    def read_time(*_):
+        steady.now()
+        return read_time
+
+    earlier = sys.gettrace()
+    sys.settrace(read_time)
+    try:
+        clock.advance(MINUTE)
+    finally:
+        sys.settrace(earlier)
+
+    assert steady.now() == 60_000_000
