@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from durable_queue import MemoryQueueStorage, QueueInUseError, QueueStateError, task
+from durable_queue._core.util.living import is_alive
 from durable_queue._worker.record import Mark, RecordFile
 from tests.docs.quiet import python_path
 from tests.helpers.platforms import removes_open_files
@@ -61,7 +62,8 @@ def test_a_rate_holds_over_six_commands_that_each_start_a_worker(tool):
         until(lambda: is_settled(tool.queue.get_tasks()[-1].id))
         if number >= 2:
             assert tool.queue.stop_worker()
-        until(lambda: tool.queue.consumer() is None)
+        # A worker that has released the lock looks for tasks once more, and would run the next one.
+        until(lambda: tool.queue.consumer() is None and not any(is_alive(run.pid) for run in tool.runs()))
 
     assert [run.name for run in tool.runs()] == ["0", "1"]
     assert len({run.pid for run in tool.runs()}) == 2

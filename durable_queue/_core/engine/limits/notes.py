@@ -90,7 +90,7 @@ class Notes:
                 self._unwritten.add(name)
                 continue
             if note.at > now:
-                # The clock has been set back. Each later start must not take the note for a new one again.
+                # The clock has been set back. The next queue must not take the note for a new one again.
                 note, self.is_urgent = note._replace(at=now), True
             self._keep(name, note)
         self._last_number = max((int(name) for name in texts if name.isdecimal()), default=self._last_number)

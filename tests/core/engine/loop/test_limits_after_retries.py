@@ -287,6 +287,25 @@ async def test_other_work_starts_between_the_expiries_of_a_long_order(make_queue
     assert (await queue.counts())["cancelled"] == 350
 
 
+@atomic_only
+@pytest.mark.parametrize(("key", "is_early"), [("k", True), (None, False)])
+async def test_only_an_overdue_dependent_without_a_key_is_left_to_a_later_slice(
+    make_queue, clock, key, is_early
+):
+    """S8.9: a duplicate could extend the holder of a key, which nothing would then judge again."""
+    queue = make_queue(gates={"net": ManualGate(is_open=False)})
+    queue.register(Work, succeed, requires=["net"])
+    first = await queue.enqueue(Work(), expires_in=MINUTE)
+    await queue.enqueue_all(map(Work, range(250)), expires_in=HOUR)
+    dependent = await queue.enqueue(Work(), depends_on=[first], expires_in=2 * HOUR, deduplication_key=key)
+    clock.advance(2 * HOUR)
+
+    with collect_events(queue) as events:
+        await run_all(queue)
+
+    assert ([event.task_id for event in events].index(dependent) <= 100) is is_early
+
+
 @pytest.mark.medium
 def test_a_new_start_of_a_script_gives_an_expired_call_the_same_length_again(tmp_path):
     """S8.8."""

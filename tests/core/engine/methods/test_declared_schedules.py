@@ -175,7 +175,7 @@ async def test_a_short_flight_repeats_no_run_of_a_line_with_uneven_gaps(
 @memory_only
 async def test_a_cron_expression_is_in_local_time_unless_the_clock_is_fake(fly_to, make_queue, clock, notes):
     """S18.5."""
-    fly_to("PST8PDT")
+    fly_to("PST8")
     real = make_queue(work=succeed, clock=None, storage=MemoryQueueStorage())
     planned = await real.schedule("nightly", Work(), cron="0 2 * * *")
     assert (planned.rule.timezone, planned.next_at.astimezone().hour) == ("local", 2)
