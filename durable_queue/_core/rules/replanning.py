@@ -1,11 +1,11 @@
 """The new time of a planned run after a change of the clock, of the local zone or of the rule (S18.2, S18.4, S18.5)."""
 
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime, time, timedelta
 
 import attrs
 
-from durable_queue._core.model.schedules import ScheduleRule
+from durable_queue._core.model.schedules import ScheduleRule, zone_named
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.rules.missed_times import latest_times
 
@@ -15,21 +15,59 @@ _WESTMOST_ZONE, _EASTMOST_ZONE = -11, 14
 """In hours from UTC. Hardly anybody lives in these zones, and nobody beyond."""
 
 
+# A program declares the schedule again
+
+
+def declared_again(rule: ScheduleRule, run: StoredTask, now: datetime) -> tuple[ScheduleRule, datetime]:
+    """Return the rule and the time of a planned run whose schedule a program declares with a rule, new or not."""
+    old, at = run.schedule, run.next_attempt_at
+    if old is not None and old == rule:
+        checked, at = corrected(old, run, now)
+        return attrs.evolve(rule, set_back_from=checked.set_back_from), at or rule.next_after(now)
+    if old is not None and old.makes_up and at is not None and at <= now:
+        # New times often come with the first start after an absence, whose calls are still wanted.
+        return rule, _first_after_change(rule, old, at)
+    return rule, rule.next_after(now)
+
+
+def _first_after_change(rule: ScheduleRule, old: ScheduleRule, missed: datetime) -> datetime:
+    """Return the time at which a new rule goes on from the first time that the old one has missed.
+
+    A date that has had no run gets all its new times. One that has had a run gets only those that were still ahead.
+    """
+    if rule.cron is None:
+        return missed
+    zone = zone_named(rule.timezone)
+    old_zone = zone if old.cron is None else zone_named(old.timezone)
+    date = missed.astimezone(old_zone).date()
+    midnight = datetime.combine(date, time.min, old_zone)
+    earlier = old.next_after(midnight - _SECOND) if old.every is None else missed - old.every
+    has_had_run = midnight <= earlier < missed
+    return rule.next_after((missed if has_had_run else datetime.combine(date, time.min, zone)) - _SECOND)
+
+
+# The clock or the local zone has changed
+
+
 def corrected(rule: ScheduleRule, run: StoredTask, now: datetime) -> tuple[ScheduleRule, datetime | None]:
     """Return the rule and the time of a planned run, after any change of the clock or of the local zone."""
     if (at := run.next_attempt_at) is None:
         return rule, None
     with suppress(ImportError, ValueError):
-        # The first time from now on may have been run just before the clock was set back a little.
+        # More than two times away, because the first may have run just before the clock was set back a little.
         if max(run.created_at, run.updated_at) > now and at > rule.next_after(now, rule.next_after(now)):
-            # Nobody can tell whether the clock was wrong then or is wrong now, as after a flat battery.
-            reached = max(min(run.created_at, at - _SECOND), rule.set_back_from or now)
-            return attrs.evolve(rule, set_back_from=reached if rule.has_function else None), rule.next_after(
-                now
-            )
+            return _marked_as_set_back(rule, run, at, now), rule.next_after(now)
         if rule.timezone == "local" and (nearest := _nearest_time(rule, at)) != at:
             return rule, _on_same_date(rule, nearest, at)
     return rule, at
+
+
+def _marked_as_set_back(rule: ScheduleRule, run: StoredTask, at: datetime, now: datetime) -> ScheduleRule:
+    """Return a rule that remembers how far it had got, in case the clock is wrong now, as after a flat battery."""
+    # An interval goes on one period after this instant, which therefore has to be one of its times.
+    last = min(run.created_at, at - _SECOND) if rule.every is None else at - rule.every
+    reached = max(last, rule.set_back_from or now)
+    return attrs.evolve(rule, set_back_from=reached if rule.has_function else None)
 
 
 def _on_same_date(rule: ScheduleRule, nearest: datetime, at: datetime) -> datetime:
@@ -41,17 +79,8 @@ def _on_same_date(rule: ScheduleRule, nearest: datetime, at: datetime) -> dateti
 
 
 def _nearest_time(rule: ScheduleRule, at: datetime) -> datetime:
-    """Return the time of a rule that stands for one of another rule or zone, so that no day is skipped or repeated."""
-    if rule.cron is None:
-        return at
+    """Return the time of a cron rule that is nearest to one that was planned in another zone, which is not stored."""
     following = rule.next_after(at - _SECOND)
     # An earlier time counts only if it is nearer, and may be of the same day.
     earlier = latest_times(rule, rule.next_after(at - min(abs(following - at), timedelta(days=1))), at, 1)
     return earlier[0] if earlier else following
-
-
-def first_after_change(rule: ScheduleRule, old: ScheduleRule, missed: datetime) -> datetime:
-    """Return the time of a new rule that takes the place of the first one that the old rule has missed."""
-    nearest = _nearest_time(rule, missed)
-    has_had_run = nearest < missed and old.cron is not None and old.next_after(nearest - _SECOND) == nearest
-    return rule.next_after(missed) if has_had_run else nearest

@@ -43,6 +43,7 @@ async def prepare_run(
                 return None
             if function is None and rule.has_function and has_missed_more(rule, at, tx.now):
                 # Only the function can tell whether a later time gives the same call, which would then run twice.
+                # A run without a call stays parked until a program passes the function.
                 run = without_call(run)
     if run.lacks_call and function is None:
         tx.put(transitions.park(run, parked_failure(run, _NO_FUNCTION, at=tx.now), tx.now))

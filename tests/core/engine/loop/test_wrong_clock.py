@@ -127,8 +127,8 @@ async def test_a_running_queue_notices_that_the_clock_is_set_back(queue, clock, 
 async def test_a_rule_that_was_changed_while_the_clock_was_ahead(queue, clock):
     """S12.5: its run is older than the wrong time, and was planned by it all the same."""
     queue.register(Work, succeed)
-    await queue.schedule("job", Work(), every=MINUTE)
-    clock.set(FAKE_START + YEAR)
+    await queue.schedule("job", Work(), every=YEAR)
+    clock.set(FAKE_START + YEAR / 2)
     await queue.schedule("job", Work(), every=HOUR)
     clock.set(FAKE_START)
     await queue.schedule("job", Work(), every=HOUR)

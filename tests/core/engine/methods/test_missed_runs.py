@@ -102,14 +102,47 @@ async def test_a_limit_bounds_how_far_back_runs_are_made_up(come_back, notes, ti
 
 
 @memory_only
-@pytest.mark.parametrize("times", [{"cron": "0 3 * * *"}, {"cron": "0 9 * * *"}, {"every": DAY}])
-async def test_new_times_after_an_absence_lose_no_day(come_back, make_queue, notes, times):
+@pytest.mark.parametrize("old_line", ["0 1 * * *", "0 6 * * *", "0 22 * * *"])
+@pytest.mark.parametrize(
+    "times", [{"cron": "0 0 * * *"}, {"cron": "0 9 * * *"}, {"cron": "0 23 * * *"}, {"every": DAY}]
+)
+async def test_new_times_after_an_absence_run_each_day_once(
+    come_back, make_queue, clock, notes, old_line, times
+):
     """S18.2."""
-    await come_back(of_day, 3.5 * DAY, cron="0 6 * * *")
+    await run_all(first := await come_back(of_day, DAY - MINUTE, cron=old_line))
+    await first.close()
+    clock.advance(3 * DAY)
 
     await run_all(make_queue(work=notes, schedules=[Recurring("job", of_day, **times)]))
 
     assert days_and_keys(notes) == [(1, 1), (2, 2), (3, 3), (4, 4)]
+
+
+@memory_only
+@pytest.mark.parametrize("times", [{"every": HOUR}, {"cron": "0 * * * *"}], ids=["every", "cron"])
+async def test_new_times_after_an_absence_repeat_no_time_of_the_last_day(
+    come_back, make_queue, clock, notes, times
+):
+    """S18.2."""
+    await run_all(first := await come_back(of_day, 9.5 * HOUR, **times))
+    await first.close()
+    clock.advance(DAY)
+
+    await run_all(make_queue(work=notes, schedules=[Recurring("job", of_day, cron="0 9 * * *")]))
+
+    assert notes.keys == [f"job@2030-01-0{day}T09:00:00.000000+00:00" for day in (1, 2)]
+
+
+@memory_only
+async def test_a_new_zone_after_an_absence_keeps_the_date(come_back, make_queue, notes):
+    """S18.2: the first missed time is on the second in Tokyo."""
+    await come_back(of_day, 2 * DAY, cron="0 23 * * *", timezone="UTC")
+    in_tokyo = Recurring("job", of_day, cron="0 23 * * *", timezone="Asia/Tokyo")
+
+    await run_all(make_queue(work=notes, schedules=[in_tokyo]))
+
+    assert notes.keys == [f"job@2030-01-0{day}T14:00:00.000000+00:00" for day in (1, 2)]
 
 
 @memory_only
@@ -155,7 +188,7 @@ async def test_a_clock_that_is_years_behind_for_a_while_brings_no_flood(
     come_back, clock, notes, times, is_restarted
 ):
     """S18.4: as after a flat battery, until the computer is online."""
-    queue = await come_back(of_day, 2 * DAY, **times)
+    queue = await come_back(of_day, 2 * DAY + 5 * HOUR, **times)
     await run_all(queue)
     for jump in -9000 * DAY, 9000 * DAY + HOUR:
         if is_restarted:
@@ -167,6 +200,7 @@ async def test_a_clock_that_is_years_behind_for_a_while_brings_no_flood(
     await advance(queue, clock, 2 * DAY)
 
     assert days_and_keys(notes) == [(2, 2), (3, 3), (4, 4), (5, 5)]
+    assert await next_times(queue) == {"job": 5 * 24}
 
 
 async def test_try_for_ends_the_retries_of_each_run(come_back, clock):
