@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from durable_queue import Recurring, TaskContext, TaskStarted, task
-from durable_queue.testing import WRITES, advance, collect_events, run_until_idle
+from durable_queue import BlockingQueue, MemoryQueueStorage, Recurring, TaskContext, TaskStarted, task
+from durable_queue.testing import WRITES, advance, collect_events, run_until_idle, simulate
 from tests.core.engine.common import (
     HOUR,
     MINUTE,
@@ -17,6 +17,7 @@ from tests.core.engine.common import (
     tries,
 )
 from tests.core.engine.handlers import fail, hand_off
+from tests.helpers.settling import settle
 from tests.helpers.support import Work
 from tests.helpers.waiting import eventually
 
@@ -40,6 +41,51 @@ async def test_a_slow_run_holds_up_the_next_and_no_runs_pile_up(make_queue, cloc
     await queue.drain()
 
     assert (handler.starts, await next_times(queue)) == (3, {"job": 9 / 60})
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("times", "warnings"),
+    [({"every": MINUTE}, 1), ({"every": 10 * SECOND}, 0), ({"every": 10 * SECOND, "try_for": 5 * SECOND}, 1)],
+)
+async def test_a_run_that_hangs_gets_one_warning(make_queue, clock, handler, caplog, times, warnings):
+    """S18.10: a run that comes less than a minute after the start of the last one may well have to wait."""
+    queue = make_queue(work=handler, max_concurrent_tasks=2, schedules=[Recurring("job", Work(), **times)])
+    await queue.start()
+
+    for _ in range(36):
+        clock.advance(5 * SECOND)
+        await settle()
+    handler.released.set()
+
+    assert sum("the schedule 'job' starts no run" in line for line in caplog.messages) == warnings
+
+
+def test_a_worker_does_not_stay_for_a_run_that_waits_behind_a_held_child():
+    """S13.19, S18.10."""
+
+    @task
+    def copy() -> None: ...
+
+    @task
+    def back_up() -> None:
+        return copy.bind().options(delay=MINUTE).output
+
+    schedules = [Recurring("job", back_up.bind(), every=HOUR)]
+    with (
+        simulate() as clock,
+        BlockingQueue(MemoryQueueStorage(), tasks=[copy, back_up], schedules=schedules) as queue,
+    ):
+        advance(queue, clock, HOUR)
+        [child] = [one for one in queue.get_tasks() if one.parent_id]
+        queue.hold(child.id)
+        advance(queue, clock, HOUR)
+
+        queue.work_until_done()
+        assert queue.counts()["completed"] == 0
+        queue.release(child.id)
+        queue.work_until_done()
+        assert queue.counts()["completed"] == 4
 
 
 async def test_a_run_that_is_handed_off_holds_up_an_extra_run_too(make_queue, clock):
