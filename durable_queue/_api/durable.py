@@ -802,7 +802,7 @@ class DurableQueue(QueueBase):
         """Create or update a schedule at run time, which goes on until `unschedule`. Give either `every` or `cron`.
 
         For the schedules in your code, give the queue ``schedules=``. The next run keeps its time if `every`,
-        `cron` and `timezone` are unchanged. Missed runs are made up in either case.
+        `cron` and `timezone` are unchanged. Otherwise the new times count from now, or from the first missed run.
 
         A run waits until the run before it has ended, with its children and retries, unless that run is held. Missed
         times are made up in order, and equal calls run once, under the latest of their times. A function is asked

@@ -11,6 +11,9 @@ from durable_queue._core.rules.missed_times import latest_times
 
 _SECOND = timedelta(seconds=1)
 
+_ALMOST_A_DAY = timedelta(hours=22)
+"""The times of a daily rule are further apart, also when daylight saving time begins."""
+
 _WESTMOST_ZONE, _EASTMOST_ZONE = -11, 14
 """In hours from UTC. Hardly anybody lives in these zones, and nobody beyond."""
 
@@ -31,19 +34,31 @@ def declared_again(rule: ScheduleRule, run: StoredTask, now: datetime) -> tuple[
 
 
 def _first_after_change(rule: ScheduleRule, old: ScheduleRule, missed: datetime) -> datetime:
-    """Return the time at which a new rule goes on from the first time that the old one has missed.
-
-    A date that has had no run gets all its new times. One that has had a run gets only those that were still ahead.
-    """
+    """Return the time of a new rule that stands for the first time that the old one has missed."""
     if rule.cron is None:
         return missed
-    zone = zone_named(rule.timezone)
-    old_zone = zone if old.cron is None else zone_named(old.timezone)
+    try:
+        since = _start_of_turn(old, missed, rule.timezone)
+    except ValueError:
+        # The new rule may be the repair of a zone that this computer does not know.
+        since = missed
+    first = rule.next_after(since - _SECOND)
+    return latest_times(rule, first, missed, 1)[0] if first <= missed else first
+
+
+def _start_of_turn(old: ScheduleRule, missed: datetime, new_zone: str) -> datetime:
+    """Return the instant from which a new time belongs to a missed run, and not to the run before it."""
+    old_zone = zone_named(new_zone if old.cron is None else old.timezone)
     date = missed.astimezone(old_zone).date()
-    midnight = datetime.combine(date, time.min, old_zone)
-    earlier = old.next_after(midnight - _SECOND) if old.every is None else missed - old.every
-    has_had_run = midnight <= earlier < missed
-    return rule.next_after((missed if has_had_run else datetime.combine(date, time.min, zone)) - _SECOND)
+    reach = min(missed - _ALMOST_A_DAY, datetime.combine(date, time.min, old_zone) - _SECOND)
+    if old.every is None:
+        earlier = latest_times(old, old.next_after(reach), missed - _SECOND, 1)
+    else:
+        earlier = [missed - old.every] if missed - old.every > reach else []
+    if earlier:
+        return missed - (missed - earlier[0]) / 2
+    # A daily run belongs to its date, however far its hour moves.
+    return datetime.combine(date, time.min, zone_named(new_zone))
 
 
 # The clock or the local zone has changed

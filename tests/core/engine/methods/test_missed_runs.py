@@ -2,6 +2,7 @@
 
 import math
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
@@ -132,6 +133,64 @@ async def test_new_times_after_an_absence_repeat_no_time_of_the_last_day(
     await run_all(make_queue(work=notes, schedules=[Recurring("job", of_day, cron="0 9 * * *")]))
 
     assert notes.keys == [f"job@2030-01-0{day}T09:00:00.000000+00:00" for day in (1, 2)]
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("old_line", "zone", "new_line", "first_hour"),
+    [
+        ("0 * * * *", "Europe/Berlin", "0 * * * *", 0),
+        ("0 * * * *", "America/New_York", "0 * * * *", 0),
+        ("0 6 * * *", "UTC", "0 * * * *", 6),
+    ],
+)
+async def test_new_times_after_an_absence_begin_with_the_one_that_stands_for_the_missed_run(
+    come_back, make_queue, clock, notes, old_line, zone, new_line, first_hour
+):
+    """S18.2: all runs of the first day have run."""
+    await run_all(first := await come_back(Work(), DAY - MINUTE, cron=old_line))
+    await first.close()
+    clock.advance(DAY)
+    changed = Recurring("job", lambda at: Work(at.hour), cron=new_line, timezone=zone)
+
+    await run_all(make_queue(work=notes, schedules=[changed]))
+
+    assert notes.keys[1] == f"job@2030-01-02T{first_hour:02}:00:00.000000+00:00"
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("old_hours", "new_hours", "runs"),
+    [
+        ("6,18", "5,17", [6, 17]),
+        ("6,18", "7,19", [6, 19]),
+        ("1,23", "1,22", [1, 22]),
+        ("0,22", "0,23", [0, 23]),
+    ],
+)
+async def test_new_times_replace_only_the_missed_one_of_two_runs_a_day(
+    come_back, make_queue, clock, notes, old_hours, new_hours, runs
+):
+    """S18.2."""
+    async with await come_back(lambda at: Work(at.hour), HOUR, cron=f"30 {old_hours} * * *") as queue:
+        await advance(queue, clock, 11 * HOUR)
+    clock.advance(12 * HOUR)
+    changed = Recurring("job", lambda at: Work(at.hour), cron=f"30 {new_hours} * * *")
+
+    await run_all(make_queue(work=notes, schedules=[changed]))
+
+    assert [hour for _, hour in notes.ran] == runs
+
+
+@memory_only
+async def test_a_zone_that_this_computer_has_lost_can_be_replaced(come_back, make_queue, notes, monkeypatch):
+    """S18.2."""
+    await come_back(Work(7), 2 * DAY, cron="0 6 * * *", timezone="Asia/Tokyo")
+    monkeypatch.setattr("durable_queue._core.model.schedules.ZoneInfo", Mock(side_effect=KeyError))
+
+    await run_all(make_queue(work=notes, schedules=[Recurring("job", Work(7), cron="0 21 * * *")]))
+
+    assert notes.ran == [(48, 7)]
 
 
 @memory_only
