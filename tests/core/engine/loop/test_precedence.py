@@ -274,8 +274,7 @@ async def test_a_long_wait_of_a_schedule_for_a_retry_gets_one_warning(
     await queue.start()
     await queue.schedule("heartbeat", Work(), every=MINUTE)
 
-    await advance(queue, clock, 2.25 * MINUTE)
-    await advance(queue, clock, SECOND)
+    await advance(queue, clock, 3.25 * MINUTE)
 
     assert sum("the schedule 'heartbeat' starts no run" in line for line in caplog.messages) == warnings
 

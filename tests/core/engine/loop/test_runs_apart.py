@@ -44,16 +44,17 @@ async def test_a_slow_run_holds_up_the_next_and_no_runs_pile_up(make_queue, cloc
 
 
 @memory_only
-@pytest.mark.parametrize(
-    ("times", "warnings"),
-    [({"every": MINUTE}, 1), ({"every": 10 * SECOND}, 0), ({"every": 10 * SECOND, "try_for": 5 * SECOND}, 1)],
-)
-async def test_a_run_that_hangs_gets_one_warning(make_queue, clock, handler, caplog, times, warnings):
-    """S18.10: a run that comes less than a minute after the start of the last one may well have to wait."""
-    queue = make_queue(work=handler, max_concurrent_tasks=2, schedules=[Recurring("job", Work(), **times)])
+@pytest.mark.parametrize("times", [{}, {"try_for": 5 * SECOND}], ids=["one run waits", "runs expire"])
+@pytest.mark.parametrize(("seconds", "warnings"), [(70, 0), (80, 1), (300, 1)])
+async def test_a_run_that_holds_up_others_for_a_minute_gets_one_warning(
+    make_queue, clock, handler, caplog, times, seconds, warnings
+):
+    """S18.10: the first run starts after 10 seconds and hangs, and the second is due after 20."""
+    job = Recurring("job", Work(), every=10 * SECOND, **times)
+    queue = make_queue(work=handler, max_concurrent_tasks=2, schedules=[job])
     await queue.start()
 
-    for _ in range(36):
+    for _ in range(seconds // 5):
         clock.advance(5 * SECOND)
         await settle()
     handler.released.set()
