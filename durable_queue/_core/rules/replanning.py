@@ -12,7 +12,7 @@ from durable_queue._core.rules.missed_times import latest_times
 _SECOND = timedelta(seconds=1)
 
 _ALMOST_A_DAY = timedelta(hours=22)
-"""The times of a daily rule are further apart, also when daylight saving time begins."""
+"""The times of a daily rule are further apart than this, also when daylight saving time begins."""
 
 _WESTMOST_ZONE, _EASTMOST_ZONE = -11, 14
 """In hours from UTC. Hardly anybody lives in these zones, and nobody beyond."""

@@ -62,6 +62,20 @@ async def test_a_run_that_holds_up_others_for_a_minute_gets_one_warning(
     assert sum("the schedule 'job' starts no run" in line for line in caplog.messages) == warnings
 
 
+@memory_only
+async def test_a_stop_leaves_no_timer_of_a_waiting_run(make_queue, clock, handler):
+    """S18.10."""
+    queue = make_queue(work=handler, max_concurrent_tasks=2, schedules=[Recurring("job", Work(), every=HOUR)])
+    await queue.start()
+    for _ in range(2):
+        clock.advance(HOUR)
+        await settle()
+
+    await queue.stop(grace=0)
+
+    assert clock.next_timer_at() is None
+
+
 def test_a_worker_does_not_stay_for_a_run_that_waits_behind_a_held_child():
     """S13.19, S18.10."""
 
