@@ -104,8 +104,8 @@ from durable_queue._core.util.checks import (
 )
 from durable_queue._core.util.frames import strip_our_frames, without_our_frames
 from durable_queue._core.util.times import Duration
-from durable_queue._core.values.codec import Task, write_result
-from durable_queue._core.values.untyped import annotation_for
+from durable_queue._core.values.codec import Task
+from durable_queue._core.values.texts import write_undeclared
 lazy from durable_queue._api.preview import Preview
 lazy from durable_queue._cache.forgetting import calls_among, names_for
 lazy from durable_queue._core.engine.methods import replacing
@@ -1580,8 +1580,7 @@ class DurableQueue(QueueBase):
         Args:
             task_id: the id of the task.
             reference: the reference that `hand_off` returned.
-            result: the result of the task. None is never refused, but the log warns if the return annotation
-                excludes it.
+            result: the result of the task. A function that is annotated to return None may get any.
 
         Returns:
             True once the outcome is stored. False if this hand-off has already ended, and nothing has changed.
@@ -1589,17 +1588,15 @@ class DurableQueue(QueueBase):
         Raises:
             TaskNotFoundError: no task with this id is stored.
             HandOffError: the task is not handed off, or it has another reference.
-            PayloadError: the result cannot be stored as JSON, or does not fit the return annotation of the task's
-                function. The task stays handed off.
+            PayloadError: the result cannot be stored, or does not fit the return annotation of the task's function.
+                The task stays handed off.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         self._engine.begin_call()
         check_name(task_id, "task_id")
         check_name(reference, "reference")
-        text, facts = write_result(self._engine.registry.converter, result)
-        report = CompleteHandOff(task_id, reference, text, facts_text(facts))
-        report.given = annotation_for(result)
-        return await self._call(report)
+        text, facts = write_undeclared(self._engine.registry.converter, result)
+        return await self._call(CompleteHandOff(task_id, reference, text, facts_text(facts)))
 
     async def fail_hand_off(self, task_id: str, error: BaseException | str, *, reference: str) -> bool:
         """Fail the attempt of a task that has called `TaskContext.hand_off`. The task's retry policy applies.

@@ -1,14 +1,12 @@
 """The rule that says which tasks may share a call: those with equal keys."""
 
-import json
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.limits.rates import RateKeys, keys_of
-from durable_queue._core.engine.registry.migration import migrated
 from durable_queue._core.engine.registry.task_type import TaskType
-from durable_queue._core.model.facts import facts_at, facts_from
+from durable_queue._core.model.facts import EXACT, facts_at, facts_from
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.rules.precedence import is_last_run
 from durable_queue._core.util import json_text
@@ -99,13 +97,16 @@ def _other_arguments(task: StoredTask, task_type: TaskType) -> _Texts:
         data, facts = json_text.decode(task.payload_text), facts_from(task.payload_facts)
         places = data.pop(json_text.OUTPUTS, ())
         if not is_current:
-            if places or facts:
+            if places or facts.keys() - {EXACT}:
                 # `migrate` may move these to other arguments.
                 return frozenset([(_UNREADABLE, task.id)])
-            data = migrated(task, data, task_type.version, task_type.migrate)
+            data, facts = task_type.migrated(task, data, facts)
         del data[task_type.batched.parameter]
         return frozenset(
-            (name, json.dumps([value, [one for one in places if one[1] == name], facts_at(facts, name)]))
+            (
+                name,
+                json_text.encode([value, [one for one in places if one[1] == name], facts_at(facts, name)]),
+            )
             for name, value in data.items()
         )
     except Exception:  # noqa: BLE001 - the attempt of this task will say what is wrong, in a call of its own

@@ -49,7 +49,7 @@ def known_result(registry: Registry, task: StoredTask, result: Result) -> KnownR
 def add_entry(tx: Transaction, name: str, task: StoredTask) -> None:
     """Have the write that completes a task store its result under a name. Any other record gets no entry."""
     if task.status is TaskStatus.COMPLETED:
-        result = Result(BY_VALUE, result_text=task.result_text, result_facts=task.result_facts)
+        result = Result(BY_VALUE, result_text=task.result_text, result_facts=task.result_facts, is_exact=True)
         tx.entries[task.id] = [CacheEntry(name, text_of(result, ()), tx.now)]
 
 
@@ -88,7 +88,8 @@ class ByValue:
         except Exception as error:
             why = "does not fit the return annotation. Restore the annotation, or"
             raise self._unusable(task, why) from error
-        return Completed(result_text=text, result_facts=result.result_facts, skipped=True)
+        facts = result.facts_for(self._registry.types[task.type].returns)
+        return Completed(result_text=text, result_facts=facts, skipped=True)
 
     def _hit(self, call: IdentifiedCall, entry: CacheEntry) -> Completed:
         if not (results := results_in(entry.text)):
@@ -134,7 +135,7 @@ class ByValue:
         """Return by id the results of the hits that need no write. An error is left to the attempt of its task."""
         calls = list(filter(None, map(self._call_or_none, filter(self.may_hit, tasks))))
         entries, known = await self._entries(calls) if calls else {}, {}
-        for task, name, _ in calls:
+        for task, name, *_ in calls:
             if name in entries and entries[name].name == name:
                 with suppress(Exception):
                     known[task.id] = known_result(self._registry, task, results_in(entries[name].text)[0])
@@ -196,17 +197,21 @@ class ByValue:
             stored = await self._storage.get_entries(UnderEveryKey(names))
             return {name: entry for name, entry in stored.items() if with_empty or entry.text != EMPTY}
 
-        found = await read(call.name for call in calls)
-        wanted = {
-            name: call.name
+        # An attempt asks for one call, and mostly misses. Many calls mostly hit, and then need no other names.
+        found = await read(call.name for call in calls) if len(calls) > 1 else {}
+        others = [
+            (call, call.other_names(self._registry.types[call.task.type]))
             for call in calls
             if call.name not in found
-            for name in call.earlier_names(self._registry.types[call.task.type])
-        }
-        if wanted:
-            earlier = await read(wanted)
-            # The latest version comes last, and so replaces the others.
-            found.update((wanted[name], earlier[name]) for name in wanted if name in earlier)
+        ]
+        wanted = [
+            name for call, names in others for name in (names if len(calls) > 1 else [call.name, *names])
+        ]
+        stored = await read(wanted) if wanted else {}
+        for call, versions in others:
+            if name := next(filter(stored.__contains__, [call.name, *versions]), None):
+                is_current = versions.get(name) == self._registry.types[call.task.type].version
+                found[call.name] = stored[name]._replace(name=call.name) if is_current else stored[name]
         return found
 
     def _call_or_none(self, task: StoredTask, results: Results | None = None) -> IdentifiedCall | None:

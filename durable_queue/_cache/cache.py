@@ -151,9 +151,8 @@ class Cache:
                 result_text=outcome.result_text,
                 result_facts=outcome.result_facts,
                 has_read_metadata=ran.has_read_metadata,
-                notes=self.lookups.reports.notes_of(
-                    call, ran.value, watch.files, has_file_name=has_file_name
-                ),
+                is_exact=True,
+                notes=self.lookups.reports.notes_of(call, watch.files, has_file_name=has_file_name),
             )
             self.lookups.reports.used(call, result, watch.before)
             # `forget` may have removed the earlier results since the look-up. `CachedAttempt.add_entry` checks that

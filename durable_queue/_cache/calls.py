@@ -3,23 +3,37 @@
 import json
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import datetime
-from functools import partial
 from typing import NamedTuple
 
 from durable_queue._cache.entries import Result, entry_name
 from durable_queue._cache.states import State
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.errors import PayloadError
-from durable_queue._core.model.facts import facts_text
+from durable_queue._core.model.facts import (
+    AS_IS,
+    CONVERTED,
+    EXACT,
+    MADE_BY,
+    facts_from,
+    facts_text,
+    has_fact,
+    without_facts,
+)
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import Results, filled
 from durable_queue._core.util.held_paths import parts_of, paths_among
-from durable_queue._core.util.json_text import SCALARS, unlimited_text
+from durable_queue._core.util.json_text import SCALARS, has_tags, unlimited_text
 from durable_queue._core.values.functions import FunctionCodec
-from durable_queue._core.values.untyped import comparable_json
+from durable_queue._core.values.keys import comparable_json
 lazy from durable_queue._cache.code.code import Code
 lazy from durable_queue._cache.code.variables import Place
+lazy from durable_queue._core.engine.registry.earlier_calls import (
+    earlier_payload,
+    earlier_record,
+    earlier_results,
+)
 
 BY_VALUE = "cache_by"
 """Stands where the other entries have their arguments and the digest of their code."""
@@ -32,16 +46,49 @@ class IdentifiedCall(NamedTuple):
         task: its record.
         name: the name of its entry in the cache.
         value: what `cache_by` has returned, as JSON.
+        results: those of the outputs among its arguments.
     """
 
     task: StoredTask
     name: str
     value: str
+    results: Results | None
 
-    def earlier_names(self, task_type: TaskType) -> list[str]:
-        """Return the names of the entries of earlier versions that count for it, the latest one last."""
-        versions = range(1, task_type.version) if task_type.migrate is not None else ()
-        return [entry_name(task_type.name, version, BY_VALUE, self.value) for version in versions]
+    def other_names(self, task_type: TaskType) -> dict[str, int]:
+        """Return the names of the other entries that count for it, the latest one first, each with its version.
+
+        Release 0.9.0 has given `cache_by` other arguments, such as a datetime in UTC. So one value may have stood for
+        another call then. The entries of that release therefore have names of their own, which take the value that
+        the call had there.
+        """
+        names, earlier = {}, self._value_in_0_9_0(task_type)
+        for version in range(
+            task_type.version, 0 if task_type.migrate is not None else task_type.version - 1, -1
+        ):
+            if version < task_type.version:
+                names[_name_by_value(task_type, version, self.value)] = version
+            if earlier is not None:
+                names[entry_name(task_type.name, version, BY_VALUE, earlier)] = version
+        return names
+
+    def _value_in_0_9_0(self, task_type: TaskType) -> str | None:
+        if not _may_differ_in_0_9_0(self.task):
+            return self.value
+        try:
+            results = self.results and earlier_results(self.results, task_type)
+            call = identify(earlier_record(self.task, task_type), task_type, results)
+        except PayloadError:
+            # `cache_by` has been written for today's arguments.
+            return self.value
+        return call and call.value
+
+
+def _name_by_value(task_type: TaskType, version: int, value: str) -> str:
+    return entry_name(task_type.name, version, BY_VALUE, value, EXACT)
+
+
+def _may_differ_in_0_9_0(task: StoredTask) -> bool:
+    return task.payload_facts is not None or task.takes_outputs or has_tags(task.payload_text)
 
 
 def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> IdentifiedCall | None:
@@ -67,7 +114,7 @@ def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> 
             f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
             "return something like a text, a number, or a tuple of these"
         ) from error
-    return IdentifiedCall(task, entry_name(task.type, task_type.version, BY_VALUE, text), text)
+    return IdentifiedCall(task, _name_by_value(task_type, task_type.version, text), text, results)
 
 
 class CachedCall:
@@ -75,6 +122,7 @@ class CachedCall:
 
     Attributes:
         arguments: the decoded ones.
+        outputs: the results that are filled into those.
         identity: the function and the arguments, in their stored form.
         folder: the working directory; None if no argument is a relative path.
         name: that of its entry.
@@ -90,13 +138,14 @@ class CachedCall:
         task_type: TaskType,
         *,
         arguments: object,
-        identity: tuple[object, ...],
+        outputs: Results | None,
         folder: str | None,
         state: State,
         paths: Sequence[str],
     ) -> None:
         self.task, self.task_type, self.state, self.paths = task, task_type, state, paths
-        self.arguments, self.identity, self.folder = arguments, identity, folder
+        self.arguments, self.outputs, self.folder = arguments, outputs, folder
+        self.identity = _identity_of(task, task_type, _payload_of(task, task_type, arguments, outputs))
         self.name = self.name_in(folder)
         self.results: Sequence[Result] = ()
         self.stored_at: datetime | None = None
@@ -105,6 +154,11 @@ class CachedCall:
     def name_in(self, folder: str | None) -> str:
         """Return the name that its entry has in a working directory."""
         return entry_name(*self.identity, folder)
+
+    def earlier_name(self) -> str | None:
+        """Return the name that its entry had in release 0.9.0, if that is another one."""
+        name = _name_in_0_9_0(self.task, self.task_type, self.outputs, self.folder)
+        return None if name == self.name else name
 
 
 class CachedFunctions:
@@ -155,7 +209,7 @@ class CachedFunctions:
             task,
             task_type,
             arguments=arguments,
-            identity=_identity_of(task, task_type, results),
+            outputs=results,
             folder=_folder_for(paths, working_directory),
             state=self._states[key],
             paths=paths,
@@ -177,19 +231,21 @@ def entry_names(task: StoredTask, task_type: TaskType, results: Results | None =
     Raises:
         PayloadError: see `identify`.
     """
-    values = (_defaults_of(task_type) | vars(task_type.decode(task, results))).values()
+    arguments = task_type.decode(task, results)
+    values = (_defaults_of(task_type) | vars(arguments)).values()
     folder = _folder_for(paths_among(parts_of(list(values))), os.getcwd)
-    by_arguments = entry_name(*_identity_of(task, task_type, results), folder)
+    own = entry_name(*_identity_of(task, task_type, _payload_of(task, task_type, arguments, results)), folder)
+    by_arguments = list(dict.fromkeys([own, _name_in_0_9_0(task, task_type, results, folder) or own]))
     if task_type.cache_by is None:
-        return [by_arguments]
+        return by_arguments
     call = identify(task, task_type, results)
-    return [] if call is None else [call.name, *call.earlier_names(task_type), by_arguments]
+    return [] if call is None else [call.name, *call.other_names(task_type), *by_arguments]
 
 
-def _identity_of(task: StoredTask, task_type: TaskType, results: Results | None) -> tuple[object, ...]:
+def _identity_of(task: StoredTask, task_type: TaskType, payload: object) -> tuple[object, ...]:
     # Without this, each `version` would keep an entry of its own.
     older_version = None if task.payload_version == task_type.version else task.payload_version
-    return task.type, older_version, _payload_of(task, task_type, results)
+    return task.type, older_version, payload
 
 
 def _folder_for(paths: Sequence[str], working_directory: Callable[[], str]) -> str | None:
@@ -202,18 +258,32 @@ def _defaults_of(task_type: TaskType) -> dict[str, object]:
 
 
 def _payload_of(
-    task: StoredTask, task_type: TaskType, results: Results | None
-) -> tuple[str | None, str | None]:
+    task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+) -> tuple[str, str | None]:
     """Return the stored form of the arguments, which is the same for a value and for an output that gives it."""
-    if results is None:
-        return task.payload_text, task.payload_facts
-    fill = partial(filled, task.payload_text, task.payload_facts, results)
-    # These parameters show the order of an output's fields, so the result may depend on it.
-    ordered = task_type.codec.dict_parameters if isinstance(task_type.codec, FunctionCodec) else ()
-    data, facts = fill(arrange=task_type.in_field_order if ordered else None)
-    if ordered and (
-        others := [name for name in data if name not in ordered and type(data[name]) not in SCALARS]
-    ):
-        as_stored, _ = fill()
-        data |= {name: as_stored[name] for name in others}
-    return unlimited_text(data), facts_text(facts)
+    if results is None and task.payload_facts is None:
+        return task.payload_text, None
+    text: str = task.payload_text
+    facts = facts_from(task.payload_facts)
+    if results is not None:
+        if AS_IS not in facts:
+            return earlier_payload(task, task_type, results)
+        data, facts = filled(text, task.payload_facts, results)
+        text, codec = unlimited_text(data), task_type.for_form(task.call_form).codec
+        if has_fact(facts, MADE_BY) and task.payload_version == task_type.version:
+            assert isinstance(codec, FunctionCodec)
+            # Other annotations have written these outputs. They may be too large to be written as one payload.
+            with suppress(KeyError, PayloadError):
+                text, facts = codec.write({name: vars(arguments)[name] for name in data})
+    return text, facts_text(without_facts(facts, AS_IS, CONVERTED, EXACT))
+
+
+def _name_in_0_9_0(
+    task: StoredTask, task_type: TaskType, results: Results | None, folder: str | None
+) -> str | None:
+    if _may_differ_in_0_9_0(task):
+        with suppress(PayloadError):
+            return entry_name(
+                *_identity_of(task, task_type, earlier_payload(task, task_type, results)), folder
+            )
+    return None

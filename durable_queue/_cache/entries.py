@@ -10,6 +10,8 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from durable_queue._cache.files import FileState
+from durable_queue._core.model.facts import CONVERTED, facts_from, facts_text
+from durable_queue._core.values.annotations import is_anything
 
 MOST_RESULTS = 3
 
@@ -33,13 +35,11 @@ class Notes(NamedTuple):
 
     Attributes:
         has_file_name: whether a `str` among the arguments names a file; None if that has not been checked.
-        annotation: the return annotation that would have kept the value, which has become plain JSON; or None.
         joined_names: the strings that have named a file in another folder, which was there before and is unchanged.
             None if the code has no such strings, or if an earlier release has stored the result.
     """
 
     has_file_name: bool | None = None
-    annotation: str | None = None
     joined_names: Sequence[str] | None = None
 
 
@@ -62,6 +62,7 @@ class Result(NamedTuple):
         changed_paths: the paths in globals whose files have changed during the call, and so are not compared.
         changed_texts: the strings in the code and in globals that name a file which has changed during the call.
         has_read_metadata: whether the function has read the metadata of its task.
+        is_exact: whether its arguments and its value have kept their classes; False up to release 0.9.0.
         notes: see `Notes`. They are stored among `changed_texts`.
     """
 
@@ -77,6 +78,7 @@ class Result(NamedTuple):
     changed_paths: Sequence[str] = ()
     changed_texts: Sequence[str] = ()
     has_read_metadata: bool = False
+    is_exact: bool = False
     notes: Notes = _NO_NOTES
 
     @property
@@ -88,6 +90,13 @@ class Result(NamedTuple):
     def has_form_of_0_4_0(self) -> bool:
         """Whether that release has stored it, and no call has taken it since."""
         return self.inputs is None
+
+    def facts_for(self, returns: Any) -> str | None:
+        """Return the facts that a hit gives to a task of a function with this return annotation."""
+        if self.is_exact or self.is_none or not is_anything(returns):
+            return self.result_facts
+        # Whatever the function has returned has become plain JSON, and its readers rely on the way back.
+        return facts_text(facts_from(self.result_facts) | {CONVERTED: []})
 
     @property
     def is_none(self) -> bool:
@@ -128,7 +137,7 @@ def _json_of(result: Result) -> str:
 def _notes_in(text: str) -> Notes:
     """Read what follows `_NOTES`. Other releases store further fields."""
     notes = Notes(**{name: value for name, value in json.loads("{" + text).items() if name in Notes._fields})
-    if not all(type(one) is str for one in [notes.annotation or "", *(notes.joined_names or ())]):
+    if not all(type(one) is str for one in notes.joined_names or ()):
         raise ValueError
     return notes
 

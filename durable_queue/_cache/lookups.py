@@ -72,9 +72,16 @@ class Lookups:
         entries = await self.storage.get_entries(wanted)
         if folders.ENTRY in wanted:
             self.folders.read(entries.get(folders.ENTRY))
+        earlier = {call: name for call in calls if call.name not in entries and (name := call.earlier_name())}
+        if earlier:
+            entries = {**entries, **await self.storage.get_entries(set(earlier.values()))}
         for call in calls:
-            entry = entries.get(call.name)
-            results, call.stored_at = (results_in(entry.text), entry.stored_at) if entry else ((), None)
+            entry = entries.get(earlier.get(call, call.name))
+            results, call.stored_at = (results_in(entry.text), entry.stored_at) if entry else ([], None)
+            if call in earlier:
+                # A later result under that name is of a call with other classes or time zones.
+                results = [one for one in results if not one.is_exact]
+                call.stored_at = call.stored_at if results else None
             call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
             call.has_missed = not any(map(call.state.accepts, call.results)) or refusal_of(call) is not None
 
@@ -109,7 +116,8 @@ class Lookups:
             self._value_of(call, result)
         except Exception:  # noqa: BLE001 - damage can have any form, and the application's hooks can raise anything
             return None
-        outcome = Completed(result_text=_text_of(result), result_facts=result.result_facts, skipped=True)
+        facts = result.facts_for(call.task_type.returns)
+        outcome = Completed(result_text=_text_of(result), result_facts=facts, skipped=True)
         self.reports.used(call, result)
         if hit.stored is not last:
             self.reports.went_back(call, call.state.differences_of_code(last))

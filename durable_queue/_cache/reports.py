@@ -17,8 +17,6 @@ from durable_queue._cache.files import FileState, files_among, is_program
 from durable_queue._cache.states import Reason, State
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.util.held_paths import paths_in
-from durable_queue._core.values.annotations import is_anything, type_name
-from durable_queue._core.values.untyped import annotation_for, first_non_json
 
 logger = logging.getLogger("durable_queue")
 
@@ -100,16 +98,12 @@ class Reports:
         """Return the strings of a call that has been looked up, as `Watch` takes them."""
         return {text: text in self._named_files.get(call.state, ()) for text in call.state.file_names}
 
-    def notes_of(
-        self, call: CachedCall, value: object, files: Result, *, has_file_name: bool | None
-    ) -> Notes:
-        """Return what to store with the value that a call has returned, given the files that the call has touched."""
-        becomes_json = is_anything(call.task_type.returns) and first_non_json(value) is not None
-        annotation = type_name(annotation_for(value)) if becomes_json else None
+    def notes_of(self, call: CachedCall, files: Result, *, has_file_name: bool | None) -> Notes:
+        """Return what to store with the result of a call, given the files that the call has touched."""
         joined = call.state.joined_names
         unchanged = (one for one in self._named_files.get(call.state, ()) if one not in files.changed_texts)
         names = tuple(dict.fromkeys(joined[path] for path in unchanged if path in joined))
-        return Notes(has_file_name, annotation, names if call.state.file_names else None)
+        return Notes(has_file_name, names if call.state.file_names else None)
 
     def used(self, call: CachedCall, result: Result, before: Sequence[FileState] | None = None) -> None:
         """Warn of what a result does not cover.
@@ -137,7 +131,8 @@ class Reports:
             warn(sentences.changed_files_are_not_compared(list(dict.fromkeys(names))))
         if result.has_read_metadata:
             warn(sentences.METADATA_IS_NOT_COMPARED)
-        _warn_of_notes(call, result)
+        if result.notes.has_file_name:
+            warn(sentences.FILE_NAME_IS_NOT_WATCHED)
         for file in result.returned_files:
             if file.size is None:
                 warn(sentences.RETURNED_FILE_IS_MISSING)
@@ -171,12 +166,3 @@ def _may_be_input(file: FileState, call: CachedCall, result: Result) -> bool:
         return name in result.notes.joined_names
     # Earlier releases have not watched this file, so only a later change tells that the result may be out of date.
     return call.stored_at is not None and (file.modified or 0) / 1e9 > call.stored_at.timestamp()
-
-
-def _warn_of_notes(call: CachedCall, result: Result) -> None:
-    notes, warn = result.notes, call.task_type.notices.warn
-    if notes.has_file_name:
-        warn(sentences.FILE_NAME_IS_NOT_WATCHED)
-    # Earlier releases have stored no notes. Of their results, only one with a `Path` shows that it has lost a type.
-    if (notes.annotation or result.returned_files) and is_anything(call.task_type.returns):
-        warn(sentences.result_is_json(notes.annotation or "Path, or the type that holds its paths"))

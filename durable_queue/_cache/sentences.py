@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 from durable_queue._cache.names import PLURALS
 from durable_queue._cache.states import Reason
-from durable_queue._core.engine.notices import JSON, Notice
+from durable_queue._core.engine.notices import Notice
 
 MOST_GLOBAL_PATHS = 100
 """How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
@@ -111,17 +111,6 @@ FILE_NAME_IS_NOT_WATCHED = Notice(
     "a str among the arguments of {} names a file, and the cache will not notice when that file changes; "
     "pass it as a Path",
 )
-
-# What a hit does not give
-
-
-def result_is_json(annotation: str) -> Notice:
-    """For a hit on a result that would have kept its type with this return annotation."""
-    return Notice(
-        JSON,
-        "a cached result of {} had a value whose type is not declared, so it is plain JSON now; "
-        f"annotate the function with -> {annotation}",
-    )
 
 
 # Returned files

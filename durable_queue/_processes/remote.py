@@ -21,7 +21,6 @@ from durable_queue._core.engine.attempts.returns import last_unused
 from durable_queue._core.engine.attempts.runner import RaisedElsewhere
 from durable_queue._core.engine.handlers.backend import (
     Backend,
-    HandlerReturn,
     current_backend,
     exit_error,
     lock_name_of,
@@ -31,19 +30,19 @@ from durable_queue._core.engine.handlers.elsewhere import RemoteProcess
 from durable_queue._core.engine.handlers.middleware import Middleware, call_inside
 from durable_queue._core.engine.notices import Notice, output_is_unused
 from durable_queue._core.engine.registry.arguments import Arguments
-from durable_queue._core.engine.registry.reported_results import check_reported
+from durable_queue._core.engine.registry.reported_results import write_reported
 from durable_queue._core.errors import QueueStateError
 from durable_queue._core.functions.calls import Call, Output, source_of
+from durable_queue._core.model.facts import with_facts_inside
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.rules.failures import trace_of
 from durable_queue._core.storage.ordering import dependencies_first
-from durable_queue._core.util import json_text
 from durable_queue._core.util.error_json import error_from_json, error_to_json, text_of
 from durable_queue._core.util.fork import Process
 from durable_queue._core.util.greenlets import separate_greenlets
+from durable_queue._core.util.json_text import JsonText
 from durable_queue._core.util.placeholders import placeholders_in
 from durable_queue._core.util.subprocesses import ended_subprocesses
-from durable_queue._core.values.codec import encode_result, usual_converter
 from durable_queue._core.values.functions import annotation_of
 from durable_queue._core.values.values import ValueCodecs
 lazy from durable_queue._core.engine.encrypting import MarkerCipher
@@ -144,17 +143,14 @@ class RemoteBackend(Backend):
         self.check_finished()
         return value
 
-    def check_marker(self, text: str | None, given: Any, converter: cattrs.Converter) -> None:
-        if self._function is None:
-            return
-        try:
-            returns = annotation_of(self._function, "return")
-            _codecs_of(converter).of(returns)
-        except TypeError:
-            # This converter lacks a hook that the queue's has, so it cannot judge the result.
-            return
-        if notice := check_reported(_codecs_of(converter), returns, text, given, self.task.type):
-            self.warn(notice)
+    def marker_text(self, result: object, converter: cattrs.Converter) -> JsonText | None:
+        codecs, returns = _codecs_of(converter), Any
+        # This converter may lack a hook that the queue's has, and then it cannot judge the result.
+        with suppress(TypeError):
+            if self._function is not None:
+                codecs.of(annotation := annotation_of(self._function, "return"))
+                returns = annotation
+        return with_facts_inside(*write_reported(codecs, returns, result, self.task.type))
 
     def warn(self, notice: Notice) -> None:
         if notice not in self._notices:
@@ -247,18 +243,13 @@ def _loop_of(_process: Process) -> asyncio.AbstractEventLoop:
 
 
 class UnpicklableResult:
-    """Replaces a result that cannot reach the queue, where it fails like any value that is not JSON."""
+    """Replaces a result that cannot reach the queue, where it fails like any value that cannot be stored."""
 
 
 def dump_result(value: object, dumps: Dumps) -> bytes:
     """Pickle what `run_handler` has returned."""
     with suppress(Exception):
         return dumps(value)
-    with suppress(Exception):
-        # Some values can be stored but not pickled, such as a defaultdict with a lambda.
-        if text := encode_result(usual_converter(), value.value if type(value) is HandlerReturn else value):
-            plain = json_text.decode(text)
-            return dumps(value._replace(value=plain) if type(value) is HandlerReturn else plain)
     return dumps(UnpicklableResult())
 
 

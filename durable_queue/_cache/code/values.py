@@ -111,7 +111,7 @@ class Describer:
         self._buffers = (bytes, bytearray, memoryview, *loaded("array.array"))
         aliases = (GenericAlias, UnionType, *loaded("typing._BaseGenericAlias"))
         # Arrays and tables are listed, so that `is_opaque` does not copy their contents.
-        self._known = (type, ModuleType, Declaration, Enum, list, *self._arrays, *self._tables)
+        self._known = (type, ModuleType, Declaration, Enum, sentinel, list, *self._arrays, *self._tables)
         self.without_identity = (tuple, frozenset, bytes, complex, CodeType, *aliases)
 
     def describe(self, value: Any) -> Description:

@@ -4,8 +4,21 @@ Each enqueue gives its tasks new ids, so ids cannot be compared. The two sides a
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 
+from durable_queue._core.errors import PayloadError
+from durable_queue._core.model.facts import (
+    AS_IS,
+    CLASS,
+    EXACT,
+    EXTRA_KEYS,
+    MADE_BY,
+    MAKERS,
+    Facts,
+    facts_from,
+    without_facts,
+)
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import split_off_ids
 from durable_queue._core.rules.drafts import Draft
@@ -13,6 +26,7 @@ from durable_queue._core.rules.transaction import Transaction, checkpoint
 from durable_queue._core.rules.transitions import REOPENABLE
 from durable_queue._core.storage.ordering import is_expired
 from durable_queue._core.util.json_text import Unordered
+lazy from durable_queue._core.model.earlier_values import earlier_form
 
 type _Match = tuple[str, str]
 """What a draft refers to, by name or by id, and the id that a stored task has in the same place."""
@@ -109,7 +123,24 @@ def _compare_dependency(
 def _can_compare(draft: Draft, task: StoredTask) -> bool:
     # An upgrade may have changed the form of equal arguments.
     is_upgraded = draft.record.type == task.type and draft.record.payload_version != task.payload_version
-    return not (is_upgraded or task.is_encrypted)
+    return not (is_upgraded or task.is_encrypted or _may_be_earlier_form(draft, task))
+
+
+def _may_be_earlier_form(draft: Draft, task: StoredTask) -> bool:
+    """Whether a task has the arguments of a call as release 0.9.0 has stored them, such as with a time in UTC."""
+    new, facts = draft.record.payload_text, draft.record.payload_facts
+    if facts is None or EXACT not in facts or EXACT in (task.payload_facts or ""):
+        return False
+    earlier = earlier_form(new, facts)[0] or new
+    has_outputs = bool(draft.outputs)
+    stored = _arguments(task.payload_text, has_outputs=task.takes_outputs)[0]
+    return earlier != new and _arguments(earlier, has_outputs=has_outputs)[0] == stored
+
+
+def _arguments(text: str, *, has_outputs: bool) -> tuple[str, list[str]]:
+    """Return a payload without its ids and without the order of its keys, and those ids."""
+    text, ids = split_off_ids(text) if has_outputs else (text, [])
+    return Unordered(text).sorted(), ids
 
 
 def _share_a_key(draft: Draft, task: StoredTask) -> bool:
@@ -121,11 +152,18 @@ def _share_a_key(draft: Draft, task: StoredTask) -> bool:
 
 def _inputs_if_equal(draft: Draft, task: StoredTask) -> set[_Match] | None:
     """Return the matches of the inputs if the function and the other arguments are equal, and otherwise None."""
-    new, old = draft.record.payload_text, task.payload_text
-    wanted, names = split_off_ids(new) if draft.outputs else (new, [])
-    found, ids = split_off_ids(old) if task.takes_outputs else (old, [])
-    is_equal = draft.record.type == task.type and Unordered(wanted).sorted() == Unordered(found).sorted()
+    wanted, names = _arguments(draft.record.payload_text, has_outputs=bool(draft.outputs))
+    found, ids = _arguments(task.payload_text, has_outputs=task.takes_outputs)
+    # A storage may drop the facts, so a task without any says nothing about the unset fields of a model.
+    has_same_fields = task.payload_facts is None or _unset(draft.record) == _unset(task)
+    is_equal = draft.record.type == task.type and wanted == found and has_same_fields
     return set(zip(names, ids, strict=True)) if is_equal and len(names) == len(ids) else None
+
+
+def _unset(task: StoredTask) -> Facts:
+    with suppress(PayloadError):
+        return without_facts(facts_from(task.payload_facts), AS_IS, CLASS, EXACT, EXTRA_KEYS, MADE_BY, MAKERS)
+    return {}
 
 
 def _pair_dependencies(draft: Draft, task: StoredTask, id_of: Mapping[str, str]) -> set[_Match] | None:

@@ -1,9 +1,10 @@
 """What annotations mean: the types of fields with strings evaluated, type variables filled in and aliases opened."""
 
+import collections.abc
 import dataclasses
 import re
 import sys
-from collections import ChainMap, Counter
+from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from datetime import date, datetime
@@ -35,6 +36,28 @@ from durable_queue._core.util.checks import is_hashable
 from durable_queue._core.values.pydantic import all_marks, field_infos, is_model, is_of
 
 _READ_ONLY = frozenset({"typing.ReadOnly", "typing_extensions.ReadOnly"})
+
+ARRAYS: dict[Any, type[Any]] = {
+    list: list,
+    collections.abc.MutableSequence: list,
+    collections.abc.Sequence: list,
+    collections.abc.Collection: list,
+    Iterable: list,
+    tuple: tuple,
+    set: set,
+    collections.abc.MutableSet: set,
+    frozenset: frozenset,
+    collections.abc.Set: frozenset,
+    deque: deque,
+}
+"""The types that are stored as a JSON list, each with the class that such a list stands for."""
+
+MAPPINGS: dict[Any, type[Any]] = {
+    Mapping: dict,
+    collections.abc.MutableMapping: dict,
+    **{kind: kind for kind in (dict, frozendict, OrderedDict, Counter, defaultdict, ChainMap)},
+}
+"""The same for a JSON object."""
 
 
 def origin_of(kind: Any) -> Any:
@@ -93,6 +116,21 @@ def is_typed_dict(kind: Any) -> bool:
     return hasattr(origin_of(kind), "__required_keys__")
 
 
+def is_array(kind: Any) -> bool:
+    """Whether a type is a list, a tuple, a set or one of their abstract types; a named tuple is not."""
+    return origin_of(kind) in ARRAYS
+
+
+def is_mapping(kind: Any) -> bool:
+    """Whether a type is a dict, one of its standard kinds, or an abstract mapping; a typed dict is not."""
+    return origin_of(kind) in MAPPINGS
+
+
+def is_record(kind: Any) -> bool:
+    """Whether a type is stored as an object with declared keys."""
+    return has_fields(kind) or is_typed_dict(kind)
+
+
 def is_alias(kind: Any) -> bool:
     """Whether a type only stands for another, which `aliased` returns."""
     if isinstance(kind, ForwardRef):
@@ -129,6 +167,12 @@ def aliased(kind: Any) -> Any:
 def union_of(members: Iterable[Any]) -> Any:
     """Return the union of some types, or the only one."""
     return Union[tuple(members)]  # noqa: UP007  # not every annotation supports `|`
+
+
+def without_none(kind: Any) -> Any:
+    """Return `X` for ``X | None``, and any other type as it is."""
+    others = [each for each in get_args(kind) if each is not NoneType] if is_union(kind) else ()
+    return others[0] if len(others) == 1 else kind
 
 
 def cached[T](function: Callable[..., T]) -> Callable[..., T]:
@@ -173,11 +217,6 @@ def is_subclass(kind: Any, bases: Any) -> bool:
         return False
 
 
-def extends(value: object, kind: Any) -> bool:
-    """Whether a type `has_fields`, and a value is of a subclass of it."""
-    return type(value) is not origin_of(kind) and has_fields(kind) and is_instance(value, kind)
-
-
 def attributes(kind: Any) -> list[attrs.Attribute[Any]]:
     """Return the fields of an attrs class or dataclass, with their types resolved.
 
@@ -207,13 +246,11 @@ def attributes(kind: Any) -> list[attrs.Attribute[Any]]:
     return found
 
 
-def compared_fields(kind: type, *, only_init: bool = False) -> list[str]:
-    """Return the fields that ``==`` compares in an attrs class or a dataclass, or those that it is also made from."""
+def compared_fields(kind: type) -> list[str]:
+    """Return the fields that an attrs class or a dataclass is made from, and that its ``==`` compares."""
     if attrs.has(kind):
-        return [field.name for field in attrs.fields(kind) if field.eq and (field.init or not only_init)]
-    return [
-        field.name for field in dataclasses.fields(kind) if field.compare and (field.init or not only_init)
-    ]
+        return [field.name for field in attrs.fields(kind) if field.eq and field.init]
+    return [field.name for field in dataclasses.fields(kind) if field.compare and field.init]
 
 
 def required_fields(kind: Any) -> list[str]:

@@ -1,15 +1,11 @@
-"""Strict cattrs hooks for scalars, aliases and classes; see `serialization.make_converter`.
-
-cattrs coerces by default: ``int("7")``, ``bool(1)``. These read hooks check the type of the JSON value first (S1.11).
-Write hooks pass a value of the wrong type through, so that the JSON check or the round trip reports it with its path.
-"""
+"""Strict cattrs hooks for scalars, aliases and classes, and the converter that has all hooks; see `hooks`."""
 
 import base64
 import dataclasses
 import inspect
 import os
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -31,16 +27,14 @@ from cattrs.gen import (
     override,
 )
 
-from durable_queue._core.model.tasks import format_instant
+from durable_queue._core.model.facts import CLASS
 from durable_queue._core.util import json_text
 from durable_queue._core.util.checks import has_lone_surrogate
 from durable_queue._core.util.json_text import SCALARS
-from durable_queue._core.util.tables import is_missing, is_numpy_scalar, plain_scalar
-from durable_queue._core.util.times import check_instant
+from durable_queue._core.values import array_hooks, mapping_hooks, numpy_hooks, pydantic_hooks
 from durable_queue._core.values.annotations import (
     aliased,
     attributes,
-    extends,
     field_types,
     has_fields,
     is_alias,
@@ -50,25 +44,20 @@ from durable_queue._core.values.annotations import (
     origin_of,
     with_arguments_of,
 )
-from durable_queue._core.values.collection_hooks import (
+from durable_queue._core.values.hooks import (
     JSON_NAMES,
-    READERS,
-    WRITERS,
     Read,
     Refusal,
     Write,
     Writer,
+    as_built,
     check_dropped,
     chosen_writer,
-    mismatch,
-    writer_by_class,
+    write_exactly,
 )
-from durable_queue._core.values.losses import hidden_state_test
 from durable_queue._core.values.model_hooks import model_reader, model_writer
-from durable_queue._core.values.object_facts import note_hidden_state
-from durable_queue._core.values.passing_on import stored_subclass, write_subclass
+from durable_queue._core.values.passage import fact_about, reads_exactly
 from durable_queue._core.values.pydantic import is_model, is_validated
-from durable_queue._core.values.pydantic_hooks import FALLBACKS, HOOKS
 from durable_queue._core.values.union_hooks import (
     ByTrial,
     literal_reader,
@@ -77,8 +66,8 @@ from durable_queue._core.values.union_hooks import (
     union_writer,
     write_enum,
 )
-from durable_queue._core.values.warnings import float_or_warn
-from durable_queue._core.values.zones import differs_in_utc
+from durable_queue._core.values.zones import read_time, write_time
+lazy from durable_queue._core.values.earlier_releases import stored_subclass
 
 _MICROSECOND = timedelta(microseconds=1)
 # The prefix for a file name that is not Unicode. No normalized path starts with it, because of the double slash.
@@ -98,12 +87,11 @@ _under_way = _UnderWay()
 
 
 class Converter(cattrs.Converter):
-    """A converter for types that contain themselves, and for subclasses of str, int and float.
+    """A converter for types that contain themselves, and whose hooks tell a class from its subclasses.
 
     Attributes:
         union_readers: the application's read hooks for unions, which cattrs would rank below `union_reader`.
         scalar_readers: the read hooks for JSON's scalars that this module has made.
-        scalar_writers: the write hooks of this module that return each of JSON's scalars as it is.
         class_hooks: the hooks for attrs classes and dataclasses that this module has made; any other is the
             application's. By `id`, because a hook need not be hashable.
     """
@@ -111,7 +99,6 @@ class Converter(cattrs.Converter):
     def __init__(self, *args: Any, **options: Any) -> None:
         self.union_readers: dict[Any, Read] = {}
         self.scalar_readers: dict[type, Read] = {}
-        self.scalar_writers = tuple(_PLAIN.values())
         self.class_hooks: WeakValueDictionary[int, Read | Write] = WeakValueDictionary()
         super().__init__(*args, **options)
 
@@ -133,16 +120,8 @@ class Converter(cattrs.Converter):
     def get_unstructure_hook(self, type: Any, cache_result: bool = True) -> Write:
         hook: Write | None = self._unless_under_way(super().get_unstructure_hook, type, cache_result)
         if hook is None:
-            # As in cattrs, the inner nodes of a tree are written by their own classes.
-            return chosen_writer(
-                lambda value: self.get_unstructure_hook(value.__class__ if extends(value, type) else type)
-            )
-        # A hook registered for int would also take the enums and subclasses that the application has a hook for.
-        if hook in (identity, write_enum) and inspect.isclass(type) and not issubclass(type, Enum):
-            if is_numpy_scalar(type):
-                return plain_scalar
-            return next((write for plain, write in _PLAIN.items() if issubclass(type, plain)), hook)
-        return hook
+            return chosen_writer(lambda _: self.get_unstructure_hook(type))
+        return _for_subclass(type, hook) if inspect.isclass(type) else hook
 
     def _unless_under_way(self, get: Callable[[Any, bool], Any], kind: Any, cache_result: bool) -> Any:
         """Return a hook, or None if the type contains itself and this thread is still making its hook."""
@@ -160,7 +139,7 @@ class Converter(cattrs.Converter):
 
 def configure(converter: Converter) -> None:
     """Register every hook on a new converter."""
-    converter.scalar_readers.update({kind: _scalar_reader(kind, converter) for kind in SCALARS})
+    converter.scalar_readers.update({kind: _scalar_reader(kind) for kind in SCALARS})
     for kind, read in converter.scalar_readers.items():
         converter.register_structure_hook(kind, read)
     converter.register_structure_hook(Enum, read_enum)
@@ -171,18 +150,10 @@ def configure(converter: Converter) -> None:
         converter.register_unstructure_hook(kind, write)
         converter.register_structure_hook(kind, read)
     # A later factory ranks above an earlier one.
-    _register_both(converter, FALLBACKS)
-    for reads, reader in (*_READERS, *READERS):
-        converter.register_structure_hook_factory(reads, reader)
-    for writes, writer in (*_WRITERS, *WRITERS):
-        converter.register_unstructure_hook_factory(writes, writer)
-    _register_both(converter, HOOKS)
-
-
-def _register_both(converter: Converter, factories: Iterable[tuple[Any, Any, Any]]) -> None:
-    for takes, reader, writer in factories:
+    for takes, reader, writer in _FACTORIES:
         converter.register_structure_hook_factory(takes, reader)
-        converter.register_unstructure_hook_factory(takes, writer)
+        if writer is not None:
+            converter.register_unstructure_hook_factory(takes, writer)
 
 
 def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | None:
@@ -204,7 +175,7 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
         if hint is Path and getattr(field, "converter", None) is None:
             built_in: object = _FORM_HOOKS[Path]
         elif hint in (str, int, float, bool):
-            built_in = converter.scalar_readers.get(hint), _PLAIN[hint]
+            built_in = converter.scalar_readers.get(hint), identity
         else:
             return None
         if _hooks_for(converter, hint) != built_in:
@@ -216,29 +187,25 @@ def _hooks_for(converter: Converter, kind: Any) -> tuple[Read, Write]:
     return converter.get_structure_hook(kind), converter.get_unstructure_hook(kind)
 
 
-def _plain_writer(plain: type, convert: Write) -> Write:
-    """Return a hook that writes an instance of a subclass as its plain value; JSON has a form of its own for a bool."""
-
-    def write(value: Any) -> Any:
-        if type(value) in SCALARS:
-            return value
-        if plain is str and isinstance(value, Enum):
-            return write_enum(value)
-        return convert(value) if isinstance(value, plain) else plain_scalar(value)
-
-    return write
+def _for_subclass(kind: type, hook: Write) -> Write:
+    """Return the write hook of a class, given the one that cattrs has found, which may be that of a base class."""
+    if hook in (identity, write_enum):
+        if issubclass(kind, Enum):
+            return partial(write_exactly, kind, write_enum)
+        # A hook registered for int would also take the enums and subclasses that the application has a hook for.
+        plain = None if kind in SCALARS else next((each for each in _PLAIN if issubclass(kind, each)), None)
+        return identity if plain is None else partial(write_exactly, kind, _PLAIN[plain])
+    for base, (_, of_base) in _FORM_HOOKS.items():
+        if hook is of_base and kind is not base and issubclass(kind, base):
+            return _form_writer(kind, _FORMS[base])
+    return hook
 
 
 # Not str(value) and the like, which a subclass may override.
-_PLAIN = {
-    str: _plain_writer(str, str.__str__),
-    bool: _plain_writer(bool, bool),
-    int: _plain_writer(int, int.__int__),
-    float: _plain_writer(float, float.__float__),
-}
+_PLAIN: dict[type, Write] = {str: str.__str__, int: int.__int__, float: float.__float__}
 
 
-def _scalar_reader(plain: type, converter: Converter) -> Read:
+def _scalar_reader(plain: type) -> Read:
     def read(value: Any, kind: Any) -> Any:
         if type(value) is plain and kind is plain:
             return value
@@ -246,10 +213,8 @@ def _scalar_reader(plain: type, converter: Converter) -> Read:
         if isinstance(kind, type) and issubclass(kind, Enum):
             return read_enum(value, kind)
         if plain is float and type(value) is int:
-            return float_or_warn(converter, value)
-        if type(value) is not plain:
-            raise mismatch(JSON_NAMES[plain], value)
-        return kind(value)
+            return value if kind is float and reads_exactly() else kind(value)
+        return kind(value) if type(value) is plain else as_built(value, kind, JSON_NAMES[plain])
 
     return read
 
@@ -263,23 +228,15 @@ class _Form(NamedTuple):
     min_size: Callable[[Any], int] = lambda _: len("00:00:00")
 
 
-def _write_instant(value: datetime) -> Any:
-    if value.tzinfo is None or value.utcoffset() is None:
-        return value.isoformat(timespec="microseconds")
-    if differs_in_utc(value):
-        note_hidden_state()
-    return format_instant(value)
-
-
 def _read_instant(kind: Any, text: str) -> Any:
-    instant = datetime.fromisoformat(text)
-    if instant.tzinfo is not None:
-        instant = check_instant(instant, "datetime")
-    elif len(text) <= len("2030-01-31"):
-        # Python would make it midnight, and an output that is a date would change its type.
+    # Not the name `datetime`, which freezegun replaces by a subclass.
+    real = next(base for base in reversed(kind.__mro__) if hasattr(base, "combine"))
+    instant = read_time(real, text)
+    if len(text) <= len("2030-01-31"):
+        # Python would make it midnight.
         raise Refusal("must be a date with a time, not only a date")
     # `combine` gives a pendulum object its own tzinfo class; without it, arithmetic drops the time zone.
-    return instant if kind is datetime else kind.combine(instant.date(), instant.timetz())
+    return instant if kind is real else kind.combine(instant.date(), instant.timetz())
 
 
 def _read_date(kind: Any, text: str) -> Any:
@@ -316,8 +273,8 @@ _FORMS: dict[type, _Form] = {
     PurePath: _PATH,
     Path: _PATH,
     date: _Form(lambda value: value.isoformat(), _read_date),
-    time: _Form(lambda value: value.isoformat(), lambda kind, text: kind.fromisoformat(text)),
-    datetime: _Form(_write_instant, _read_instant),
+    time: _Form(write_time, read_time),
+    datetime: _Form(write_time, _read_instant),
     timedelta: _Form(
         lambda value: timedelta.__floordiv__(value, _MICROSECOND),
         lambda kind, micros: kind(microseconds=micros),
@@ -332,10 +289,10 @@ _FORMS: dict[type, _Form] = {
 }
 
 
-def _write(kind: type, write: Callable[[Any], Any], value: Any) -> Any:
-    # pandas' NaT passes for a datetime, but has no date. It is passed on, and so refused with its path.
-    is_writable = isinstance(value, kind) and (type(value) is kind or not is_missing(value))
-    return write(value) if is_writable else value
+def _form_writer(kind: type, form: _Form) -> Writer:
+    # No value is of the class `Path` itself.
+    made = type(kind()) if kind in (Path, PurePath) else kind
+    return Writer.of(partial(write_exactly, made, form.write), partial(_measure, kind, form))
 
 
 def _measure(kind: type, form: _Form, value: Any) -> int:
@@ -344,11 +301,12 @@ def _measure(kind: type, form: _Form, value: Any) -> int:
 
 def _read(base: type, form: _Form, value: Any, kind: Any) -> Any:
     if type(value) is not form.scalar:
-        raise mismatch(JSON_NAMES[form.scalar], value)
+        return as_built(value, kind, JSON_NAMES[form.scalar])
     if kind is base or form in (_BY_CLASS, _PATH):
         return form.read(kind, value)
     plain = form.read(base, value)
-    with suppress(Exception):  # the subclass needs more arguments: use the plain value
+    # Releases up to 0.9.0 have also stored a subclass that needs more arguments. It comes back as its base class.
+    with suppress(Exception):
         if issubclass(kind, Enum):
             return next(member for member in kind if member == plain)
         made = form.read(kind, value)
@@ -357,16 +315,20 @@ def _read(base: type, form: _Form, value: Any, kind: Any) -> Any:
 
 
 _FORM_HOOKS: dict[type, tuple[Read, Write]] = {
-    kind: (
-        partial(_read, kind, form),
-        Writer.of(partial(_write, kind, form.write), partial(_measure, kind, form)),
-    )
-    for kind, form in _FORMS.items()
+    kind: (partial(_read, kind, form), _form_writer(kind, form)) for kind, form in _FORMS.items()
 }
 
 
 def _anything(_: Any, __: Any) -> Read:
     return lambda value, _: value
+
+
+def _as_it_is(_: Any, __: Any) -> Write:
+    return identity
+
+
+def _sentinel(kind: Any, _: Any) -> Read:
+    return lambda value, _: as_built(value, kind, repr(kind))
 
 
 def _alias(kind: Any, converter: cattrs.Converter) -> Read:
@@ -376,9 +338,6 @@ def _alias(kind: Any, converter: cattrs.Converter) -> Read:
 
 
 def _alias_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    if isinstance(kind, TypeVar):
-        # A result has no declared type that would fill it in.
-        return writer_by_class(converter)
     return converter.get_unstructure_hook(aliased(kind))
 
 
@@ -439,8 +398,8 @@ def _fields(kind: Any, converter: Converter) -> Read:
 
     def read(value: Any, _: Any) -> Any:
         if type(value) is not dict:
-            raise mismatch("an object", value)
-        if subclass := stored_subclass(value, origin, converter):
+            return as_built(value, kind, "an object")
+        if (classes := fact_about(value, CLASS)) and (subclass := stored_subclass(classes, origin)):
             return converter.structure(value, with_arguments_of(kind, subclass))
         instance = hook(value, kind)
         if value.keys() != names and not is_reshaped:
@@ -453,6 +412,10 @@ def _fields(kind: Any, converter: Converter) -> Read:
     return read
 
 
+def _declared(hint: Any) -> Any:
+    return aliased(hint) if isinstance(hint, TypeVar) else hint or Any
+
+
 def _fields_writer(kind: Any, converter: Converter) -> Write:
     _check_not_under_way(kind, converter)
     if _is_like_model(kind, converter):
@@ -460,11 +423,13 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
     origin, overrides = origin_of(kind), _overrides(kind, converter)
     # Sorted, so that the stored text does not depend on the order in which a class declares its fields.
     fields = sorted(attributes(kind), key=lambda field: field.name)
+    # cattrs would write a field without a type by the class of its value, which no reader knows.
+    fields = [each.evolve(type=_declared(each.type)) for each in fields]
     hook = make_dict_unstructure_fn_from_attrs(
         fields, origin, converter, _cattrs_omit_if_default=converter.omit_if_default, **overrides
     )
     always_written = {
-        field.name: converter.get_unstructure_hook(field.type or Any)
+        field.name: converter.get_unstructure_hook(field.type)
         for field in fields
         if field.init
         and field.name not in overrides
@@ -473,15 +438,6 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
     }
     measures = [(name, each.measure) for name, each in always_written.items() if isinstance(each, Writer)]
     size_of_keys = len('"x":,') * len(always_written)
-    may_hide_state = hidden_state_test(origin)
-
-    def write(value: Any) -> Any:
-        if type(value) is not origin:
-            # A subclass would come back as this class, and `==` need not notice: it may compare only an id.
-            return write_subclass(value, kind, hook, converter)
-        if may_hide_state and may_hide_state(value):
-            note_hidden_state()
-        return hook(value)
 
     def measure(value: Any) -> int:
         if type(value) is not origin:
@@ -491,24 +447,23 @@ def _fields_writer(kind: Any, converter: Converter) -> Write:
             size += measure_field(getattr(value, name))
         return json_text.check_size(size)
 
-    writer = Writer.of(write, measure)
+    writer = Writer.of(partial(write_exactly, origin, hook), measure)
     converter.class_hooks[id(writer)] = writer
     return writer
 
 
-_READERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, Any], Read]], ...] = (
-    (is_anything, _anything),
-    (is_alias, _alias),
-    (is_literal, literal_reader),
-    (is_union, lambda kind, converter: union_reader(kind, converter, converter.union_readers)),
-    (has_fields, _fields),
-    (is_model, model_reader),
+_FACTORIES: tuple[tuple[Callable[[Any], bool], Callable[..., Read], Callable[..., Write] | None], ...] = (
+    *pydantic_hooks.FALLBACKS,
+    *numpy_hooks.HOOKS,
+    (is_anything, _anything, _as_it_is),
+    (lambda kind: type(kind) is sentinel, _sentinel, _as_it_is),
+    (is_alias, _alias, _alias_writer),
+    (is_literal, literal_reader, None),
+    (is_union, lambda kind, converter: union_reader(kind, converter, converter.union_readers), union_writer),
+    (has_fields, _fields, _fields_writer),
+    (is_model, model_reader, model_writer),
+    *mapping_hooks.HOOKS,
+    *array_hooks.HOOKS,
+    *pydantic_hooks.HOOKS,
 )
-
-_WRITERS: tuple[tuple[Callable[[Any], bool], Callable[[Any, Any], Write]], ...] = (
-    (is_anything, lambda _, __: identity),
-    (is_alias, _alias_writer),
-    (is_union, union_writer),
-    (has_fields, _fields_writer),
-    (is_model, model_writer),
-)
+"""A type predicate, and the factories of its read and write hooks."""

@@ -2,16 +2,15 @@
 
 import inspect
 from collections.abc import Callable, Mapping
-from contextlib import suppress
-from functools import cached_property, lru_cache
+from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any, get_origin, get_type_hints
 
 from durable_queue._core.errors import PayloadError
-from durable_queue._core.model.facts import MAKERS, Facts, facts_at, has_fact, put_facts
+from durable_queue._core.model.facts import Facts, facts_at, has_fact, put_facts
+from durable_queue._core.util import json_text
 from durable_queue._core.util.checks import DEFINE_TYPES
 from durable_queue._core.util.json_text import JsonText
-from durable_queue._core.util.placeholders import Placeholder
 from durable_queue._core.util.signatures import (
     BY_NAME,
     CallForm,
@@ -20,14 +19,9 @@ from durable_queue._core.util.signatures import (
     read_annotation,
     stored_var_keyword,
 )
-from durable_queue._core.util.tables import way_out
-from durable_queue._core.values.annotations import is_anything, type_name
-from durable_queue._core.values.codec import ClassCodec, annotation_advice, array_advice, write_result
-from durable_queue._core.values.collection_hooks import mismatch
-from durable_queue._core.values.field_order import takes_dict
-from durable_queue._core.values.untyped import annotation_for
-from durable_queue._core.values.values import ReturnsOf, ValueCodecs, codec_of
-from durable_queue._core.values.zones import OnLostZone
+from durable_queue._core.values.codec import ClassCodec, annotation_advice, array_advice
+from durable_queue._core.values.hooks import mismatch
+from durable_queue._core.values.values import OF_OUTPUTS, ReturnsOf, ValueCodecs, codec_of
 
 _IS_NO_TYPE = (
     "that is no type. Annotations are read late, so rename any variable or method that reuses its name"
@@ -65,7 +59,7 @@ class FunctionCodec:
         )
         self._types = {name: self._storable_type(name) for name in parameters if name in self._required}
         self.returns = self._storable_type("return")
-        self._result = None if is_anything(self.returns) else codecs.of(self.returns)
+        self._result = codecs.of(self.returns)
         self._for_names = lru_cache(256)(self._make_codec)
 
     def _storable_type(self, name: str) -> Any:
@@ -93,24 +87,6 @@ class FunctionCodec:
         """Return the annotation that gives an argument, or with "return" the result, this type; for a message."""
         return list[kind] if name in self._lists else kind
 
-    def _storable_types(self) -> dict[str, Any]:
-        """Return the type of each parameter that a call can give."""
-        types = {}
-        for name in self._parameters:
-            with suppress(PayloadError):
-                types[name] = self.type_of(name)
-        return types
-
-    @cached_property
-    def takes_dicts(self) -> bool:
-        """Whether an argument may have a dict in it, and so shows the order of the stored keys."""
-        return any(map(takes_dict, self._storable_types().values()))
-
-    @cached_property
-    def dict_parameters(self) -> list[str]:
-        """The parameters that take a dict, or a collection of dicts. A dict in the field of a class does not count."""
-        return [name for name, hint in self._storable_types().items() if takes_dict(hint, in_classes=False)]
-
     def type_of(self, name: str) -> Any:
         """Return the type of an argument: a tuple for ``*args``, and a dict for ``**kwargs``.
 
@@ -127,33 +103,15 @@ class FunctionCodec:
         return self._types[name]
 
     def _make_codec(self, names: frozenset[str]) -> ClassCodec[Any]:
-        return codec_of(self._codecs, {name: self.type_of(name) for name in sorted(names)})
+        return codec_of(self._codecs.converter, {name: self.type_of(name) for name in sorted(names)})
 
-    def write(self, arguments: Mapping[str, Any], on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
+    def write(self, arguments: Mapping[str, Any]) -> tuple[JsonText, Facts]:
         """Return the payload of some arguments and the facts about it; PayloadError if one does not fit its type."""
         codec = self._for_names(frozenset(arguments))
-        try:
-            return codec.write(codec.task_class(**arguments), on_lost_zone)
-        except PayloadError as error:
-            raise PayloadError(error.reason + self._advice(arguments, error.path), error.path) from None
-
-    def _advice(self, arguments: Mapping[str, Any], path: str) -> str:
-        """Return the way out if the argument at this path lacks an annotation: one that would store it, if any does."""
-        for name, value in arguments.items():
-            if is_anything(self._types[name]) and f"{path}.".startswith((f"$.{name}.", f"$.{name}[")):
-                with suppress(TypeError, PayloadError):
-                    annotation = annotation_for(value)
-                    self._codecs.of(annotation).write(value)
-                    return f"; annotate the parameter as {name}: {type_name(self.as_annotated(name, annotation))}"
-                if path == f"$.{name}" and _is_object_without_advice(value):
-                    return (
-                        "; pass its values in a dict or a dataclass, or annotate the parameter and register hooks "
-                        "for that class on the converter"
-                    )
-        return ""
+        return codec.write(codec.task_class(**arguments))
 
     def fit_in_place(self, data: Any, facts: Facts, form: CallForm | None) -> list[str]:
-        """Fit a payload and its facts to today's parameters, and return the names of the arguments that are dropped.
+        """Fit a payload and its facts to today's parameters, and return the names of the arguments that have none.
 
         The function may have changed since the call was stored. A keyword goes where it would go in a plain call: to
         the parameter of its name, or else to ``**kwargs``.
@@ -193,18 +151,17 @@ class FunctionCodec:
         Raises:
             PayloadError: one is missing, or does not fit its annotation.
         """
-        if facts and has_fact(facts, MAKERS) and self._required <= data.keys():
+        if facts and has_fact(facts, *OF_OUTPUTS) and self._required <= data.keys():
             read = self._codecs.read_member
             return {name: read(data, name, self.type_of(name), facts, returns_of) for name in data}
         arguments: dict[str, Any] = vars(self._for_names(self._required.union(data)).read(data, facts))
         return arguments
 
-    def write_result(self, value: object, on_lost_zone: OnLostZone = None) -> tuple[JsonText | None, Facts]:
+    def write_result(self, value: object) -> tuple[JsonText | None, Facts]:
         """Return the text of a result and the facts about it; PayloadError if it does not fit the annotation."""
-        if self._result is None or (type(value) is self.returns and type(value) in (int, str, type(None))):
-            return write_result(self._codecs.converter, value)
-        text, facts = self._result.write(value, on_lost_zone)
-        return None if text == "null" else text, facts
+        if type(value) is self.returns and type(value) in (int, str, type(None)):
+            return None if value is None else json_text.encode(value), {}
+        return self._result.write(value)
 
 
 def annotation_of(function: Callable[..., Any], name: str) -> Any:
@@ -229,9 +186,3 @@ def annotation_of(function: Callable[..., Any], name: str) -> Any:
 
 def _name_of(function: Callable[..., Any]) -> str:
     return getattr(function, "__qualname__", "the function")
-
-
-def _is_object_without_advice(value: object) -> bool:
-    """Whether a value is of an application's or a library's class, and its refusal names no way out by itself."""
-    kind = type(value)
-    return kind.__module__ != "builtins" and not way_out(kind) and not isinstance(value, Placeholder)

@@ -11,10 +11,10 @@ from typing import Annotated, Any
 
 import cattrs
 
-from durable_queue._core.model.facts import UNSET
+from durable_queue._core.model.facts import CLASS, UNSET
 from durable_queue._core.util import json_text
-from durable_queue._core.values.annotations import origin_of, type_name, validated_types
-from durable_queue._core.values.collection_hooks import (
+from durable_queue._core.values.annotations import alternatives, origin_of, type_name, validated_types
+from durable_queue._core.values.hooks import (
     Inside,
     Read,
     Refusal,
@@ -23,10 +23,8 @@ from durable_queue._core.values.collection_hooks import (
     check_dropped,
     mismatch,
     size_with,
-    writer_by_class,
 )
-from durable_queue._core.values.object_facts import fact_about, note_fact, note_hidden_state
-from durable_queue._core.values.passing_on import stored_subclass, write_subclass
+from durable_queue._core.values.passage import fact_about, note_fact, reads_exactly
 from durable_queue._core.values.pydantic import (
     all_marks,
     field_infos,
@@ -39,6 +37,7 @@ from durable_queue._core.values.pydantic import (
 )
 from durable_queue._core.values.pydantic_hooks import CODECS, PARSERS, SERIALIZERS, first_problem, is_known
 from durable_queue._core.values.round_trip import are_equal
+lazy from durable_queue._core.values.earlier_releases import stored_subclass
 
 
 class _Layout:
@@ -138,9 +137,13 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
     """Return the hook that reads a model or a pydantic dataclass."""
     layout = _Layout(kind, converter)
     hooks = {name: converter.get_structure_hook(hint) for name, hint in layout.hints.items()}
+    own_class = without_arguments(layout.origin)
+    floats = [name for name, hint in layout.hints.items() if float in alternatives(hint)]
 
     def read(value: Any, _: Any) -> Any:
-        subclass = stored_subclass(value, without_arguments(layout.origin), converter)
+        if isinstance(value, own_class):
+            return value
+        subclass = stored_subclass(classes, own_class) if (classes := fact_about(value, CLASS)) else None
         if subclass not in (None, layout.origin):
             return converter.structure(value, subclass)
         unset = fact_about(value, UNSET) if layout.has_fields_set else ()
@@ -170,6 +173,11 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
                 holder = holder.setdefault(key, {})
             holder[last] = field
         instance = layout.validate(data)
+        for name in floats:
+            # pydantic makes a float of an int, but not in an assignment or in `model_copy`.
+            is_int = type(value.get(name)) is int and field_value(instance, name) == value[name]
+            if is_int and reads_exactly() and hasattr(instance, "__dict__"):
+                vars(instance)[name] = value[name]
         if value.keys() != layout.places.keys() and not layout.keeps_extras:
             check_dropped(
                 converter, kind, value, layout.places, layout.computed, ignores_extras=layout.ignores_extras
@@ -183,12 +191,9 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
     """Return the hook that writes a model or a pydantic dataclass."""
     layout = _Layout(kind, converter)
     hooks = {name: converter.get_unstructure_hook(hint) for name, hint in layout.hints.items()}
-    write_extra = writer_by_class(converter)
-    read = model_reader(kind, converter) if layout.left_to_pydantic else None
     own_class = without_arguments(layout.origin)
 
     def is_own(value: Any) -> bool:
-        # A subclass would come back as this class.
         return without_arguments(type(value)) is own_class
 
     def to_json(value: Any) -> Any:
@@ -199,22 +204,12 @@ def model_writer(kind: Any, converter: cattrs.Converter) -> Write:
         if layout.left_to_pydantic:
             written = layout.dump(value, include=layout.left_to_pydantic) | written
         fields = {name: written[name] for name in sorted(written)}
-        return fields | {key: write_extra(item) for key, item in extras.items() if key not in fields}
+        return fields | {key: item for key, item in extras.items() if key not in fields}
 
     def write(value: Any) -> Any:
         if not is_own(value):
-            return write_subclass(value, own_class, to_json, converter)
-        if layout.left_to_pydantic or getattr(value, "__pydantic_private__", True):
-            # Only a model whose fields the converter writes, and that has no private attributes, is known in full.
-            # A pydantic dataclass has no `__pydantic_private__`, and may have attributes of any name.
-            note_hidden_state()
+            return value
         written = to_json(value)
-        if read is not None:
-            # Nothing else reads a result back before it is stored, and pydantic may have masked or dropped a value.
-            again = read(json_text.decode(json_text.encode(written)), kind)
-            for name in sorted(layout.left_to_pydantic):
-                if are_equal(field_value(again, name), field_value(value, name)) is False:
-                    raise Refusal(f"{type_name(kind)}.{name} does not come back equal from pydantic's JSON")
         if (
             layout.has_fields_set
             and type(written) is dict

@@ -9,7 +9,7 @@ import cattrs
 
 from durable_queue._core.util import json_text
 from durable_queue._core.values.annotations import aliased, origin_of, type_name
-from durable_queue._core.values.collection_hooks import Read, Refusal, Write
+from durable_queue._core.values.hooks import Read, Refusal, Write, is_built
 from durable_queue._core.values.pydantic import is_of, is_old_model, loaded, marks
 
 PARSERS = ("BeforeValidator", "PlainValidator", "WrapValidator")
@@ -19,6 +19,9 @@ CODECS = ("Json", "EncodedBytes", "EncodedStr")
 """Metadata that always does."""
 
 SERIALIZERS = ("PlainSerializer", "WrapSerializer")
+
+_DATETIMES = ("AwareDatetime", "PastDatetime")
+"""These are stored like a datetime, because pydantic's form has no time zone."""
 
 
 def is_known(kind: Any, converter: cattrs.Converter) -> bool:
@@ -59,14 +62,23 @@ def _has_schema(kind: Any) -> bool:
     return hasattr(origin_of(kind), "__get_pydantic_core_schema__") and loaded() is not None
 
 
-def _by_schema(kind: Any, _: Any) -> Read:
-    validate = _adapter(kind).validate_json
-    return lambda value, _: _validated(validate, str(json_text.encode(value)), strict=True)
+def _by_schema(kind: Any, converter: cattrs.Converter) -> Read:
+    adapter = _adapter(kind)
+    if is_of(kind, *_DATETIMES):
+        hook = converter.get_structure_hook(datetime)
+        return lambda value, _: _validated(adapter.validate_python, hook(value, datetime))
+
+    def read(value: Any, _: Any) -> Any:
+        if is_built(value, kind):
+            return value
+        return _validated(adapter.validate_json, str(json_text.encode(value)), strict=True)
+
+    return read
 
 
 def _by_schema_writer(kind: Any, converter: cattrs.Converter) -> Write:
-    if is_of(kind, "AwareDatetime", "PastDatetime"):
-        return converter.get_unstructure_hook(datetime)  # an instant has one form, whatever its zone
+    if is_of(kind, *_DATETIMES):
+        return converter.get_unstructure_hook(datetime)
     adapter = _adapter(kind)
 
     def write(value: Any) -> Any:
@@ -115,13 +127,13 @@ def _secret_type(kind: Any) -> Any:
 def _secret(kind: Any, converter: cattrs.Converter) -> Read:
     inner = _secret_type(kind)
     hook = converter.get_structure_hook(inner)
-    return lambda value, _: origin_of(kind)(hook(value, inner))
+    return lambda value, _: value if is_built(value, kind) else origin_of(kind)(hook(value, inner))
 
 
 def _secret_writer(kind: Any, converter: cattrs.Converter) -> Write:
     # pydantic would write asterisks.
     hook = converter.get_unstructure_hook(_secret_type(kind))
-    return lambda value: hook(value.get_secret_value()) if isinstance(value, origin_of(kind)) else value
+    return lambda value: hook(value.get_secret_value()) if type(value) is origin_of(kind) else value
 
 
 def _old_model(kind: Any, _: Any) -> NoReturn:

@@ -1,219 +1,311 @@
-"""Finds where a task does not come back from JSON as its annotations promise."""
+"""Finds where a value does not come back from the store as it was. Annotations play no part in that.
 
-import math
+``==`` is not enough, because it takes 3 for 3.0, and ignores state such as the `maxlen` of a deque. A walk over each
+part would be slow in Python. So the comparison goes level by level, and takes all parts of one class at once.
+"""
+
+import re
 from collections import OrderedDict, deque
-from collections.abc import Collection, Iterable, Mapping
-from collections.abc import Set as AbstractSet
-from datetime import UTC, datetime
-from itertools import count, cycle
-from typing import Any, get_args
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from datetime import datetime, time
+from enum import Enum
+from functools import cached_property, lru_cache
+from itertools import chain, compress, repeat
+from operator import attrgetter, is_, methodcaller
+from types import MemberDescriptorType
+from typing import Any, NamedTuple
 
 from durable_queue._core.util import json_text
-from durable_queue._core.util.json_text import SCALARS
-from durable_queue._core.util.tables import plain_scalar, way_out
-from durable_queue._core.values.annotations import (
-    alternatives,
-    cached,
-    class_of,
-    compared_fields,
-    extends,
-    field_types,
-    has_fields,
-    is_anything,
-    is_instance,
-    is_named_tuple,
-    is_typed_dict,
-    type_name,
-    type_names,
-)
-from durable_queue._core.values.delivered import Delivered
-from durable_queue._core.values.pydantic import field_value, is_model, without_arguments
+from durable_queue._core.util.json_text import SCALARS, PlainString
+from durable_queue._core.util.tables import is_numpy_array, plain_scalar
+from durable_queue._core.values.annotations import compared_fields, field_types, has_fields, type_names
+from durable_queue._core.values.fitting import Problem
+from durable_queue._core.values.pydantic import is_model, is_root_model, without_arguments
+from durable_queue._core.values.zones import write_time
 
-type Problem = tuple[str, str]
-"""A reason and a path."""
+type _Values = list[Any]
 
-# Needed for each task whose list comes back as a tuple, and resolving annotations is slow.
-cached_alternatives = cached(alternatives)
-cached_field_types = cached(field_types)
+COMES_BACK_AS = "comes back as"
+"""Begins the reason for a value whose class has changed."""
+
+_UNEQUAL = "does not come back equal", "$"
+_MISSING = sentinel("_MISSING")
+_ADDRESS = r" at 0x[0-9a-fA-F]+"
+_BOOKKEEPING = ("__", "_attrs_")
+"""How the attributes begin that Python and attrs keep in an instance."""
+
+_values_of = methodcaller("values")
+_zone_of = attrgetter("tzinfo", "fold")
 
 
 def are_equal(one: Any, other: Any) -> bool | None:
     """Return whether two values are equal; None if ``==`` gives no single truth value, as for a numpy array."""
     try:
         answer = one == other
-    except DeprecationWarning, TypeError, ValueError:
-        # A list or a dataclass has asked for the truth of such an answer. For an empty array, numpy 1 only warns.
+    except ArithmeticError, TypeError, ValueError:
+        # A list or a dataclass has asked for the truth of such an answer.
         return None
     if type(answer) is not bool:
         answer = plain_scalar(answer)
     return answer if type(answer) is bool else None
 
 
-def wrong_class(value: object, declared: Any) -> str:
-    """Return the reason for refusing a value that is not of its declared type."""
-    members = alternatives(declared)
-    namesake = next((one for one in members if type_name(one) == type_name(type(value))), None)
-    reason = "must be of type {}, not {}".format(*type_names(namesake or declared, type(value)))
-    return f"{reason}; {advice}" if (advice := way_out(type(value))) else reason
+class _Shape(NamedTuple):
+    """What the instances of one class consist of.
+
+    Attributes:
+        parts: takes some instances and their twins, and returns the parts of both in the same order.
+        fields: for a class with fields, those that `parts` returns.
+        others: its other fields and slots, which may refer back to the instance.
+    """
+
+    parts: Callable[[_Values, _Values], tuple[_Values, _Values]] | None = None
+    fields: tuple[str, ...] | None = None
+    others: tuple[str, ...] = ()
 
 
 class Comparison:
-    """Compares a task with what comes back; a collection may come back as another that its annotation admits.
-
-    Args:
-        delivered: the subclasses that may come back as their base class, and the keys that may be dropped.
+    """Compares a value with what comes back.
 
     Attributes:
         is_complete: False once it has met a value whose class has no equality, or none with a single truth value.
     """
 
-    def __init__(self, delivered: Delivered) -> None:
-        self._delivered = delivered
+    def __init__(self) -> None:
         self.is_complete = True
+        # Each of many rows may refer to one large object. The values are kept, because Python reuses a free id.
+        self._alike: dict[tuple[int, int], object] = {}
 
-    def difference(self, ours: Any, theirs: Any, declared: Any, path: str = "$") -> Problem | None:
-        """Return the first value that the round trip changed, or None."""
-        if are_equal(ours, theirs) or (_is_nan(theirs) and _is_nan(ours)) or self._is_cut(ours, theirs):
+    def difference(self, ours: Any, theirs: Any) -> Problem | None:
+        """Return the first part of a value that has another class, another value or another state; or None."""
+        if self._are_same([ours], [theirs]):
             return None
-        if isinstance(ours, datetime) and isinstance(theirs, datetime):
-            return None if _as_read(ours) == _as_read(theirs) else (_why_unequal(ours), path)
-        kind, other = without_arguments(type(ours)), without_arguments(type(theirs))
-        members = [
-            each
-            for each in cached_alternatives(declared)
-            if is_instance(ours, each) and is_instance(theirs, each)
-        ]
-        may_change = members and isinstance(ours, Collection) and not has_fields(kind)
-        if kind is not other and not may_change and not {kind, other} <= {int, float}:
-            if not any(
-                is_anything(each) or is_instance(ours, each) for each in cached_alternatives(declared)
-            ):
-                return wrong_class(ours, declared), path
-            return "comes back as {} instead of {}".format(*type_names(other, kind)), path
-        for member in members or [kind]:
-            if (found := self._inner_difference(ours, theirs, member, path)) is None:
-                break
-        return found
+        if not _is_same_class(type(ours), type(theirs)):
+            other, own = type_names(type(theirs), type(ours))
+            return f"{COMES_BACK_AS} {other} instead of {own}; convert it, or register hooks for it", "$"
+        shape = _shape_of(type(ours))
+        if (found := self._own_difference(shape, [ours], [theirs])) or shape.parts is None:
+            return found or _UNEQUAL
+        for step, one, other in zip(_steps_of(ours, shape), *shape.parts([ours], [theirs]), strict=False):
+            if found := self.difference(one, other):
+                return found[0], "$" + json_text.step(step) + found[1][1:]
+        return _UNEQUAL
 
-    def _is_cut(self, ours: Any, theirs: Any) -> bool:
-        """Whether a delivered subclass has come back as its base class."""
-        return type(ours) in self._delivered.classes and extends(ours, without_arguments(type(theirs)))
+    def _are_same(self, ours: _Values, theirs: _Values) -> bool:
+        kinds = list(map(type, ours))
+        if kinds != list(map(type, theirs)) and not all(map(_is_same_class, kinds, map(type, theirs))):
+            return False
+        distinct = set(kinds)
+        if distinct <= SCALARS:
+            return ours == theirs or all(map(_is_same_leaf, ours, theirs))
+        if len(distinct) == 1:
+            return self._are_same_of(kinds[0], ours, theirs)
+        mask = list(map(SCALARS.__contains__, kinds))
+        if not self._are_same(list(compress(ours, mask)), list(compress(theirs, mask))):
+            return False
+        for kind in distinct - SCALARS:
+            mask = list(map(is_, kinds, repeat(kind)))
+            if not self._are_same_of(kind, list(compress(ours, mask)), list(compress(theirs, mask))):
+                return False
+        return True
 
-    def _as_stored(self, ours: Mapping[Any, Any], theirs: Mapping[Any, Any]) -> dict[Any, Any]:
-        """Return a dict without the delivered keys that were dropped, and with each cut key as it has come back."""
-        keys = [key for key in ours if key in theirs or key not in self._delivered.keys]
-        cut = {key: twin for key, twin in zip(keys, theirs, strict=False) if self._is_cut(key, twin)}
-        return {cut.get(key, key): ours[key] for key in keys}
+    def _are_same_of(self, kind: type, ours: _Values, theirs: _Values) -> bool:
+        shape = _shape_of(kind)
+        if self._own_difference(shape, ours, theirs):
+            return False
+        return shape.parts is None or self._are_same(*shape.parts(ours, theirs))
 
-    def _inner_difference(self, ours: Any, theirs: Any, declared: Any, path: str) -> Problem | None:
-        kind, unequal = type(ours), ("does not come back equal", path)
-        if is_model(kind):
-            if not are_equal(ours.__pydantic_private__, theirs.__pydantic_private__):
-                return "has a private attribute that does not come back equal; make it a field", path
-            hints = cached_field_types(type(theirs))
-            ours, theirs = (
-                {name: field_value(each, name) for name in hints} | (each.model_extra or {})
-                for each in (ours, theirs)
-            )
-            if ours.keys() != theirs.keys():
-                return unequal
-            parts: Iterable[Any] = [(name, item, hints.get(name, Any)) for name, item in ours.items()]
-        elif has_fields(kind):
-            hints = cached_field_types(declared if class_of(declared) is kind else kind)
-            theirs = {name: getattr(theirs, name) for name in compared_fields(kind)}
-            parts = [(name, getattr(ours, name), hints.get(name, Any)) for name in theirs]
-        elif isinstance(ours, Mapping) and isinstance(theirs, Mapping):
-            ours = self._as_stored(ours, theirs) if self._delivered else ours
-            if set(map(_as_read, ours)) != theirs.keys():
-                if is_typed_dict(declared):
-                    return (
-                        f"has a key that {type_name(declared)} does not declare; declare it or remove it",
-                        path,
-                    )
-                return "has a key that does not come back equal", path
-            if isinstance(theirs, OrderedDict) and list(map(_as_read, ours)) != list(theirs):
-                return "does not come back in its order", path
-            parts = typed_parts(ours, declared)
-        elif isinstance(ours, AbstractSet):
-            if len(ours) > len(theirs) and sum(map(_is_nan, ours)) > 1:
-                return "has several NaN, which would come back as one; use a list", path
-            return None if set(map(_as_read, ours)) == set(theirs) else unequal
-        elif type(theirs) in (list, deque) or isinstance(theirs, tuple):
-            if len(ours) != len(theirs):
-                return unequal
-            parts = () if are_equal(list(ours), list(theirs)) else typed_parts(ours, declared)
-        elif kind is type(theirs) and (
-            are_equal(ours, theirs) is None or ours.__eq__(theirs) is NotImplemented
-        ):
-            self.is_complete = False
-            return None
-        else:
-            return unequal
-        for key, item, hint in parts:
-            if found := self.difference(item, theirs[_as_read(key)], hint, path + json_text.step(key)):
+    def _own_difference(self, shape: _Shape, ours: _Values, theirs: _Values) -> Problem | None:
+        """Return what differs in some instances of one class, apart from their parts."""
+        first = ours[0]
+        if shape.parts is _parts_of_models:
+            return next(filter(None, map(_difference_of_models, ours, theirs)), None)
+        if shape.fields is None:
+            found = _difference_of_containers(ours, theirs) if shape.parts else self._of_leaves(ours, theirs)
+            # The attributes of other classes are caches, or are compared by their own ``==``.
+            if found or isinstance(first, Enum) or not isinstance(first, str | int | float | tuple):
                 return found
+        return self._of_attributes(shape, ours, theirs)
+
+    def _of_attributes(self, shape: _Shape, ours: _Values, theirs: _Values) -> Problem | None:
+        names = set(shape.others)
+        if type(ours[0]).__dictoffset__:
+            names |= set(chain.from_iterable(map(vars, ours))).difference(shape.fields or ())
+        for name in sorted(names):
+            if any(map(self._is_lost, repeat(name), ours, theirs)):
+                advice = "make it a field that the constructor takes and leaves unchanged"
+                return f"is an attribute that does not come back; {advice}", "$" + json_text.step(name)
         return None
 
-
-def _is_nan(value: object) -> bool:
-    number = plain_scalar(value)
-    return isinstance(number, float) and math.isnan(number)
-
-
-def _why_unequal(value: datetime) -> str:
-    if getattr(value, "nanosecond", 0):
-        return 'has nanoseconds, which a datetime cannot hold; use .round("us")'
-    return "does not come back equal"
-
-
-def _as_read(value: Any) -> Any:
-    """Return what a key or the member of a set is equal to once it has been read."""
-    if _is_nan(value):
-        # Each NaN that is read is this object, and a container takes an object as equal to itself.
-        return math.nan
-    if isinstance(value, tuple):
-        return tuple(map(_as_read, value))
-    # In the hour that a zone repeats, no datetime of that zone equals one of another zone (PEP 495).
-    return value.astimezone(UTC) if isinstance(value, datetime) and value.tzinfo else value
-
-
-def wrong_type(value: Any, declared: Any, path: str, target: str) -> Problem | None:
-    """Return a value that is not of its declared type, at the path `target` or above it."""
-    kind, members = type(value), cached_alternatives(declared)
-    if kind in SCALARS or any(map(is_anything, members)):
+    def _of_leaves(self, ours: _Values, theirs: _Values) -> Problem | None:
+        if isinstance(ours[0], datetime | time):
+            return _difference_of_times(ours, theirs)
+        if not is_numpy_array(type(ours[0])) and are_equal(ours, theirs):
+            return None
+        for one, other in zip(ours, theirs, strict=True):
+            if is_numpy_array(type(one)) and not one.dtype.hasobject:
+                if (one.dtype, one.shape, one.tobytes()) != (other.dtype, other.shape, other.tobytes()):
+                    return _UNEQUAL
+            elif are_equal(one, other) is None or one.__eq__(other) is NotImplemented:
+                self.is_complete = False
+            elif not _is_same_leaf(one, other):
+                return _UNEQUAL
         return None
-    fitting = [member for member in members if is_instance(value, without_arguments(member))]
-    if not fitting:
-        return wrong_class(value, declared), path
-    if path == target and extends(value, fitting[0]):
-        return f"must be of type {type_name(declared)}, not its subclass {kind.__qualname__}", path
-    for key, item, hint in typed_parts(value, fitting[0]) if path != target else ():
-        inner = path + json_text.step(key)
-        is_on_path = f"{target}.".startswith((f"{inner}.", f"{inner}["))
-        if is_on_path and (problem := wrong_type(item, hint, inner, target)):
-            return problem
+
+    def _is_lost(self, name: str, ours: object, theirs: object) -> bool:
+        """Whether an attribute differs visibly. ``==`` alone would say so of two locks, and nothing of two arrays."""
+        if name.startswith(_BOOKKEEPING) or isinstance(getattr(type(ours), name, None), cached_property):
+            return False
+        one, other = getattr(ours, name, _MISSING), getattr(theirs, name, _MISSING)
+        if (id(one), id(other)) in self._alike:
+            return False
+        if not _is_same_class(type(one), type(other)):
+            return True
+        with suppress(Exception):  # the application's ``==`` and `repr` may do anything
+            if not are_equal(one, other) and _look_of(one) != _look_of(other):
+                return True
+        self._alike[id(one), id(other)] = one, other
+        return False
+
+
+def _is_same_class(one: type, other: type) -> bool:
+    if one is other or (other is str and issubclass(one, PlainString)):
+        return True
+    return is_model(one) and without_arguments(one) is without_arguments(other)
+
+
+def _is_same_leaf(one: Any, other: Any) -> bool:
+    # NaN is not equal to itself.
+    return bool(one == other or (one != one and repr(one) == repr(other)))  # noqa: PLR0124
+
+
+def _look_of(value: object) -> str:
+    return re.sub(_ADDRESS, "", repr((value, getattr(value, "__dict__", None))))
+
+
+def _difference_of_containers(ours: _Values, theirs: _Values) -> Problem | None:
+    first = ours[0]
+    if list(map(len, ours)) != list(map(len, theirs)):
+        if isinstance(first, Mapping | set | frozenset) and sum(not are_equal(one, one) for one in first) > 1:
+            return "has several NaN, which would come back as one; use a list", "$"
+        return _UNEQUAL
+    for name in "maxlen", "default_factory":
+        if hasattr(first, name) and list(map(attrgetter(name), ours)) != list(map(attrgetter(name), theirs)):
+            return f"does not come back with its {name}", "$"
     return None
 
 
-def typed_parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
-    """Return the key, value and declared type of each field or element of a value."""
-    if has_fields(declared):
-        # A field that the constructor does not take may have no value yet.
-        fields = cached_field_types(declared).items()
-        return [(name, field_value(value, name), hint) for name, hint in fields if _has_value(value, name)]
-    if is_typed_dict(declared):
-        return [(name, item, cached_field_types(declared).get(name, Any)) for name, item in dict.items(value)]
-    if is_named_tuple(declared):
-        hints = list(cached_field_types(declared).values())
-    else:
-        hints = [hint for hint in get_args(declared) if hint is not Ellipsis]
+def _difference_of_times(ours: _Values, theirs: _Values) -> Problem | None:
+    if ours == theirs and list(map(_zone_of, ours)) == list(map(_zone_of, theirs)):
+        return None
+    if any(getattr(each, "nanosecond", 0) for each in ours):
+        return 'has nanoseconds, which a datetime cannot hold; use .round("us")', "$"
+    # The class of a zone may change, as from pytz to zoneinfo. Its name and its offset may not.
+    if list(map(write_time, ours)) == list(map(write_time, theirs)):
+        return None
+    return "does not come back equal, or not with its time zone", "$"
+
+
+def _difference_of_models(ours: Any, theirs: Any) -> Problem | None:
+    if not are_equal(ours.__pydantic_private__, theirs.__pydantic_private__):
+        return "has a private attribute that does not come back equal; make it a field", "$"
+    if ours.model_fields_set != theirs.model_fields_set and not is_root_model(type(ours)):
+        advice = "let your serializer or hook leave them out, or set all fields"
+        return f"has unset fields that would come back as set; {advice}", "$"
+    return None
+
+
+def _new_shape(kind: type) -> _Shape:
+    if is_model(kind):
+        return _Shape(_parts_of_models, tuple(field_types(kind)))
+    if has_fields(kind):
+        fields = tuple(compared_fields(kind))
+        others = tuple(name for name in {**field_types(kind), **_slots_of(kind)} if name not in fields)
+        return _Shape(_parts_by_fields(fields), fields, others)
+    if issubclass(kind, list | tuple | deque):
+        return _Shape(_elements)
+    if issubclass(kind, Mapping):
+        return _Shape(_keys_and_values)
+    return _Shape(_members_of_sets if issubclass(kind, set | frozenset) else None)
+
+
+_shape_of: Callable[[type], _Shape] = lru_cache(1024)(_new_shape)
+
+
+def has_only_fields(kind: type) -> bool:
+    """Whether a class with fields stores and compares all of them, and has no other slots."""
+    return not _shape_of(kind).others
+
+
+def _slots_of(kind: type) -> dict[str, object]:
+    # attrs writes the slots of its classes itself, and adds one for each `cached_property`.
+    return {
+        name: member
+        for base in kind.__mro__
+        for name, member in vars(base).items()
+        if isinstance(member, MemberDescriptorType)
+        and "__attrs_attrs__" not in vars(base)
+        and not name.startswith(_BOOKKEEPING)
+    }
+
+
+def _steps_of(value: Any, shape: _Shape) -> Iterable[object]:
+    """Return the step of a path for each part of a value. Keys and the members of a set have none of their own."""
+    if shape.fields is not None:
+        return chain(shape.fields, repeat(None))
     if isinstance(value, Mapping):
-        # A subclass may show less than it holds, as the multi-dicts of web frameworks do.
-        items = dict.items(value) if isinstance(value, dict) else value.items()
-        return ((key, item, hints[1] if len(hints) == 2 else Any) for key, item in items)
-    return zip(count(), value, cycle(hints or [Any])) if isinstance(value, Collection) else ()
+        return [*[None] * len(value), *(key if isinstance(key, str) else None for key in value)]
+    return repeat(None) if isinstance(value, set | frozenset) else range(len(value))
 
 
-def _has_value(instance: object, name: str) -> bool:
-    # Not `hasattr` for a model, which warns of a deprecated field.
-    return hasattr(type(instance), "__pydantic_fields_set__") or hasattr(instance, name)
+def _elements(ours: Iterable[Any], theirs: Iterable[Any]) -> tuple[_Values, _Values]:
+    return list(chain.from_iterable(ours)), list(chain.from_iterable(theirs))
+
+
+def _parts_by_fields(fields: Sequence[str]) -> Callable[[_Values, _Values], tuple[_Values, _Values]]:
+    if not fields:
+        return lambda _, __: ([], [])
+    get = attrgetter(*fields)
+    if len(fields) == 1:
+        return lambda ours, theirs: (list(map(get, ours)), list(map(get, theirs)))
+    return lambda ours, theirs: _elements(map(get, ours), map(get, theirs))
+
+
+def _parts_of_models(ours: _Values, theirs: _Values) -> tuple[_Values, _Values]:
+    fields = _shape_of(type(ours[0])).fields or ()
+
+    def parts(model: Any) -> _Values:
+        # Not `getattr`, which warns of a deprecated field.
+        return [*map(vars(model).get, fields), model.model_extra or None]
+
+    return _elements(map(parts, ours), map(parts, theirs))
+
+
+def _keys_and_values(ours: _Values, theirs: _Values) -> tuple[_Values, _Values]:
+    keys, twins = _elements(ours, theirs)
+    if keys != twins and not isinstance(ours[0], OrderedDict):
+        # A hook or a validator of the application has changed the order, which is no part of a dict's value.
+        theirs = [
+            {key: other[key] for key in _twins_of(one, other)}
+            for one, other in zip(ours, theirs, strict=True)
+        ]
+        twins = list(chain.from_iterable(theirs))
+    values, others = _elements(map(_values_of, ours), map(_values_of, theirs))
+    return keys + values, twins + others
+
+
+def _twins_of(ours: Iterable[Any], theirs: Iterable[Any]) -> _Values:
+    """Return the keys or members of `theirs` in the order of the equal ones in `ours`; without those, as they are."""
+    twins = {each: each for each in theirs}
+    return list(map(twins.get, ours)) if all(each in twins for each in ours) else list(twins)
+
+
+def _members_of_sets(ours: _Values, theirs: _Values) -> tuple[_Values, _Values]:
+    members: _Values = []
+    twins: _Values = []
+    for one, other in zip(ours, theirs, strict=True):
+        # NaN and an object without ``==`` are equal to no other, but they look alike.
+        members += one if one == other else sorted(one, key=_look_of)
+        twins += _twins_of(one, other) if one == other else sorted(other, key=_look_of)
+    return members, twins

@@ -1,45 +1,48 @@
 """Strict cattrs hooks for types with a choice: enums, literals and unions.
 
-A union is stored as the form of its member, with nothing added, so reading has to recognize the member.
+A union is stored as the form of its member, with nothing added, so reading has to recognize the member. Where the
+round trip shows that it cannot, the value is written once more, and each member of a union then gets a tag.
 """
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import cache, partial
-from types import NoneType
 from typing import Any, get_args
 
 import cattrs
 from cattrs.disambiguators import create_default_dis_func
+from cattrs.fns import identity
 
 from durable_queue._core.util import json_text
 from durable_queue._core.util.json_text import SCALARS
 from durable_queue._core.values.annotations import (
     alternatives,
-    extends,
     field_types,
     has_fields,
     is_instance,
     is_literal,
     is_typed_dict,
+    is_union,
     type_names,
     union_of,
+    without_none,
 )
-from durable_queue._core.values.collection_hooks import (
+from durable_queue._core.values.hooks import (
     JSON_NAMES,
     Read,
     Refusal,
     Write,
     Writer,
+    as_built,
     chosen_writer,
+    is_built,
     mismatch,
     size_with,
 )
-from durable_queue._core.values.passing_on import is_passed_on
+from durable_queue._core.values.passage import reads_exactly, tags_unions
 from durable_queue._core.values.pydantic import is_model, is_root_model, is_validated
-from durable_queue._core.values.round_trip import are_equal
-from durable_queue._core.values.warnings import float_or_warn, hold_back_warnings, warn_once
+from durable_queue._core.values.round_trip import Comparison, are_equal
 
 type _Literals = dict[tuple[type, Any], Any]
 
@@ -61,7 +64,8 @@ def write_enum(member: Any) -> Any:
 
 def read_enum(value: Any, kind: type[Enum]) -> Enum:
     if type(value) not in (str, int):
-        raise mismatch("a string or an integer", value)
+        member: Enum = as_built(value, kind, "a string or an integer")
+        return member
     return kind(value) if _is_by_value(kind) else kind[value]
 
 
@@ -79,9 +83,11 @@ def literal_reader(kind: Any, _: Any) -> Read:
     allowed = _literals([kind])
 
     def read(value: Any, _: Any) -> Any:
-        if type(value) not in SCALARS or (type(value), value) not in allowed:
+        if type(value) in SCALARS and (type(value), value) in allowed:
+            return allowed[type(value), value]
+        if not is_built(value, kind):
             raise Refusal("is not one of the literal values")
-        return allowed[type(value), value]
+        return value
 
     return read
 
@@ -92,6 +98,17 @@ def union_reader(kind: Any, converter: cattrs.Converter, own_hooks: Mapping[Any,
     Raises:
         TypeError: it has classes that neither a tag nor a required field tells apart.
     """
+    read = _json_reader(kind, converter, own_hooks)
+    if not is_union(without_none(kind)):
+        return read
+
+    def read_any(value: Any, _: Any) -> Any:
+        return value if is_built(value, kind) else read(value, kind)
+
+    return ByTrial(read_any) if isinstance(read, ByTrial) else read_any
+
+
+def _json_reader(kind: Any, converter: cattrs.Converter, own_hooks: Mapping[Any, Read]) -> Read:
     members = get_args(kind)
     if any(member in SCALARS or is_literal(member) for member in members):
         return _scalars_first(members, converter)
@@ -119,8 +136,10 @@ def _scalars_first(members: Sequence[Any], converter: cattrs.Converter) -> Read:
         if plain in SCALARS and (plain, value) in allowed:
             return allowed[plain, value]
         if plain is int and float_only:
-            return float_or_warn(converter, value)
+            return value if reads_exactly() else float(value)
         if hook is None:
+            if is_built(value, union_of(members)):
+                return value
             names = [name for kind, name in JSON_NAMES.items() if kind in scalars]
             raise mismatch(" or ".join([*names, *(["a literal value"] if allowed else [])]), value)
         return hook(value, rest)
@@ -203,48 +222,47 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
     hooks = {member: converter.get_structure_hook(member) for member in members}
 
     def read(value: Any, _: Any) -> Any:
-        found, warnings = {}, {}
+        found = {}
         for member, hook in hooks.items():
             with suppress(Exception):  # application hooks may raise anything
-                found[member], warnings[member] = hold_back_warnings(hook, value, member)
+                found[member] = hook(value, member)
         if not found:
             raise Refusal(f"is not a valid {' or '.join(type_names(*members))}")
         if len(found) > 1:
-            text = json_text.encode(value, sort_keys=True)
-            found = {
-                member: made
-                for member, made in found.items()
-                if json_text.encode(converter.unstructure(made, member), sort_keys=True) == text
-            } or found
+            found = {member: made for member, made in found.items() if writes(member, made, value)} or found
         first, *others = found.values()
         # Equal is not enough: named tuples and enums of different classes can be equal.
-        if any(are_equal(other, first) is False or repr(other) != repr(first) for other in others):
-            raise Refusal(f"could be {' or '.join(type_names(*found))} once it is stored; declare only one")
-        for warning in warnings[next(iter(found))]:
-            warn_once(converter, warning)
-        return first
+        if all(are_equal(other, first) is not False and repr(other) == repr(first) for other in others):
+            return first
+        for made in found.values():
+            # The other members can have a tag, and plain JSON cannot.
+            if Comparison().difference(value, made) is None:
+                return made
+        raise Refusal(f"could be {' or '.join(type_names(*found))} once it is stored; declare only one")
+
+    def writes(member: Any, made: Any, value: Any) -> bool:
+        return bool(are_equal(converter.get_unstructure_hook(member)(made), value))
 
     return ByTrial(read)
 
 
 def union_writer(kind: Any, converter: cattrs.Converter) -> Write:
     """Return the hook that writes a union: by the class of a value, and by its member for what it contains."""
-    only, *others = (member for member in get_args(kind) if member is not NoneType)
-    if not others:
+    if not is_union(only := without_none(kind)):
         hook = converter.get_unstructure_hook(only)
 
         def write(value: Any) -> Any:
             return None if value is None else hook(value)
 
         if not isinstance(hook, Writer):
-            return write
+            return identity if hook is identity else write
         return Writer.of(write, lambda value: 0 if value is None else hook.measure(value))
     members = sorted(alternatives(kind), key=repr)
     tags = {member: _tags(member) for member in members if is_typed_dict(member)}
-
+    keys = {member: field_types(member).keys() for member in tags}
     known = {scalar: converter.get_unstructure_hook(scalar) for scalar in SCALARS}
 
-    def fits(value: Any, member: Any) -> bool:
+    def may_be(value: Any, member: Any) -> bool:
         return is_instance(value, member) and all(
             _key(value[name]) in allowed for name, allowed in tags.get(member, {}).items() if name in value
         )
@@ -252,17 +270,14 @@ def union_writer(kind: Any, converter: cattrs.Converter) -> Write:
     def choose(value: Any) -> Write:
         if type(value) in known:
             return known[type(value)]
-        if is_passed_on(value) and type(value) not in members:
-            for base in filter(partial(extends, value), members):
-                return converter.get_unstructure_hook(base)
+        if tags_unions():
+            return identity
         own = converter.get_unstructure_hook(type(value))
-        if (
-            type(value) in members
-            or isinstance(value, Enum | bytes)
-            or any(extends(value, each) for each in members)
-        ):
+        if type(value) in members or isinstance(value, Enum | bytes):
             return own
-        hooks = [converter.get_unstructure_hook(member) for member in members if fits(value, member)]
+        likely = [member for member in members if may_be(value, member)]
+        likely = [each for each in likely if each not in keys or value.keys() <= keys[each]] or likely
+        hooks = list(map(converter.get_unstructure_hook, likely))
         if not hooks or not isinstance(own, Writer):
             hooks.insert(0, own)  # it may be the application's
         if len(hooks) == 1:

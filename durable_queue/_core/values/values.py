@@ -2,20 +2,35 @@
 
 import dataclasses
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 import cattrs
 
 from durable_queue._core.errors import PayloadError
-from durable_queue._core.model.facts import CLASS, EXTRA_KEYS, MAKERS, Facts, facts_at, has_fact, members_of
+from durable_queue._core.model.facts import (
+    CONVERTED,
+    EXACT,
+    EXTRA_KEYS,
+    MADE_BY,
+    MAKERS,
+    Facts,
+    facts_at,
+    has_fact,
+    without_facts,
+)
 from durable_queue._core.util import json_text
 from durable_queue._core.util.json_text import JsonText
+from durable_queue._core.util.tags import Tag, content_of
 from durable_queue._core.values.annotations import (
     alternatives,
     cached,
     element_types,
     field_types,
+    is_anything,
+    is_array,
+    is_mapping,
     is_named_tuple,
     is_typed_dict,
     key_type,
@@ -24,30 +39,25 @@ from durable_queue._core.values.annotations import (
     value_type,
 )
 from durable_queue._core.values.codec import ClassCodec
-from durable_queue._core.values.collection_hooks import check_dropped, is_array, is_mapping
-from durable_queue._core.values.delivered import Delivered
-from durable_queue._core.values.misreading import (
-    changed_by_json,
-    guessed_from_json,
-    misreading,
-    unrelated_classes,
-)
-from durable_queue._core.values.subclasses import narrowed, note_undeclared
-from durable_queue._core.values.zones import OnLostZone
+from durable_queue._core.values.fitting import fits, may_fit, reads_alike, wrong_class, wrong_type
+from durable_queue._core.values.hooks import Inside, check_dropped
+from durable_queue._core.values.passage import Dropping, dropping
+from durable_queue._core.values.round_trip import Comparison
+from durable_queue._core.values.texts import explain, write_undeclared
+lazy from durable_queue._core.values.earlier_releases import cached_narrowed
 
 type ReturnsOf = Callable[[str], Any]
-"""Takes the type name of a function, and returns its return annotation; `Any` if the function is not known."""
+"""Takes the type name of a function, and returns its return annotation; PayloadError if that is not known."""
+
+OF_OUTPUTS = (MADE_BY, CONVERTED, MAKERS)
+"""The facts about an output that has to be read by itself."""
 
 _BEFORE, _AFTER = '{"value":', "}"
 
 
-def codec_of(codecs: ValueCodecs, fields: Mapping[str, Any]) -> ClassCodec[Any]:
+def codec_of(converter: cattrs.Converter, fields: Mapping[str, Any]) -> ClassCodec[Any]:
     """Return the codec of a class with these fields, so that values have the rules and the errors of a task's."""
-    return ClassCodec(
-        codecs.converter,
-        dataclasses.make_dataclass("Arguments", fields.items(), repr=False),
-        codecs.delivered,
-    )
+    return ClassCodec(converter, dataclasses.make_dataclass("Arguments", fields.items(), repr=False))
 
 
 class ValueCodec:
@@ -57,25 +67,30 @@ class ValueCodec:
         TypeError: the converter does not know the type.
     """
 
-    def __init__(self, codecs: ValueCodecs, annotation: Any) -> None:
+    def __init__(self, converter: cattrs.Converter, annotation: Any) -> None:
+        self._converter = converter
+        self._takes_anything = is_anything(annotation)
         try:
-            self._codec = codec_of(codecs, {"value": annotation})
+            self._codec = codec_of(converter, {"value": annotation})
         except TypeError as error:
             raise TypeError(
                 f"{type_name(annotation)} cannot be stored ({error.__cause__ or error})"
             ) from error
 
-    def write(self, value: object, on_lost_zone: OnLostZone = None) -> tuple[JsonText, Facts]:
-        """Return the text of a value and the facts about it.
+    def write(self, value: object) -> tuple[JsonText | None, Facts]:
+        """Return the text of a value and the facts about it; no text for None.
 
         Raises:
             PayloadError: the value is of another type, or would come back changed.
         """
+        if self._takes_anything:
+            return write_undeclared(self._converter, value)
         try:
-            text, facts = self._codec.write(self._codec.task_class(value), on_lost_zone)
+            text, facts = self._codec.write(self._codec.task_class(value))
         except PayloadError as error:
             raise _unwrapped(error) from None
-        return JsonText(text[len(_BEFORE) : -len(_AFTER)]), facts and facts_at(facts, "value")
+        inner = text[len(_BEFORE) : -len(_AFTER)]
+        return None if inner == "null" else JsonText(inner), facts and facts.pop(".value", {}) | facts
 
     def read(self, data: object, facts: Facts) -> Any:
         """Return the value that some JSON stands for; PayloadError if it is of another type."""
@@ -89,114 +104,117 @@ def _unwrapped(error: PayloadError) -> PayloadError:
     return PayloadError(error.reason, "$" + error.path.removeprefix("$").removeprefix(".value"))
 
 
-class Reading(NamedTuple):
-    """What happens to the output of a function where another annotation reads it.
-
-    Attributes:
-        has_subclass: whether the function returns a subclass of a class that the reader declares.
-        refusal: why the output would be misread, or None.
-        json_type: a type in the output that arrives as JSON, or None.
-        conversion: a class in the output and the unrelated class that it becomes, or None.
-        guessed_type: a type that the reader makes of JSON, although the function declares none; or None.
-    """
-
-    has_subclass: bool
-    refusal: str | None
-    json_type: Any
-    conversion: tuple[Any, Any] | None
-    guessed_type: Any
-
-
-def _reading(made: Any, read: Any) -> Reading:
-    narrow = narrowed(made, read)
-    return Reading(
-        narrow is not read,
-        misreading(made, narrow),
-        changed_by_json(made, narrow),
-        unrelated_classes(made, narrow),
-        guessed_from_json(made, narrow),
-    )
-
-
 class ValueCodecs:
     """The codecs of one converter, each made once.
 
     Attributes:
-        delivered: the subclasses and undeclared keys that have been read, and that may therefore be passed on.
-        reading: takes a return annotation and the annotation of a reader, and returns their `Reading`.
+        may_fit: see `fitting.may_fit`.
+        reads_alike: see `fitting.reads_alike`.
     """
 
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
-        self.delivered = Delivered()
-        self._codec_of = cached(partial(ValueCodec, self))
-        self._narrowed = cached(narrowed)
-        self.reading: Callable[[Any, Any], Reading] = cached(_reading)
+        self._codec_of = cached(partial(ValueCodec, converter))
+        self.may_fit = cached(may_fit)
+        self.reads_alike = cached(reads_alike)
 
     def of(self, annotation: Any) -> ValueCodec:
         """Return the codec of a type; TypeError if it cannot be stored."""
         codec: ValueCodec = self._codec_of(annotation)
         return codec
 
-    def note_delivered(self, value: object, annotation: Any, facts: Facts) -> None:
-        """Let the application pass on the subclasses in a value that has been read with these facts."""
-        if facts and has_fact(facts, MAKERS, CLASS, EXTRA_KEYS):
-            note_undeclared(self.delivered, value, annotation)
-
     def read(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
-        """Return the value that some JSON stands for. Each output in it has the subclass that its function returns.
+        """Return the value that some JSON stands for. Each output in it is read as its function has written it.
 
         Raises:
             PayloadError: it is of another type.
         """
+        if MADE_BY in facts:
+            return self._read_output(data, annotation, facts, returns_of)
+        if CONVERTED in facts:
+            with dropping.set(Dropping.ALWAYS):
+                return self.read(data, annotation, without_facts(facts, CONVERTED), returns_of)
         for maker in facts.get(MAKERS, ()):
-            annotation = self._narrowed(returns_of(maker), annotation)
+            annotation = cached_narrowed(returns_of(maker), annotation)
         errors = []
-        if facts and any(has_fact(facts_at(facts, step), MAKERS) for step, _ in members_of(data)):
-            holders = [kind for kind in alternatives(annotation) if _holds(kind, data)]
-            for kind in sorted(holders, key=partial(_drops_keys, data)):
+        if any(key.startswith(".") and has_fact(node, *OF_OUTPUTS) for key, node in facts.items()):
+            holders = [kind for kind in alternatives(annotation) if holds(kind, content_of(data))]
+            for kind in sorted(holders, key=partial(_has_other_keys, content_of(data))):
                 try:
                     return self._read_members(data, kind, facts, returns_of)
                 except PayloadError as error:
                     errors.append(error)
-        if errors:
-            raise errors[0]
+            raise errors[0] if errors else PayloadError(f"must be of type {type_name(annotation)}")
         return self.of(annotation).read(data, facts)
+
+    def _read_output(self, data: object, annotation: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
+        facts = dict(facts)
+        makers = facts.pop(MADE_BY)
+        made = returns_of(makers[0]) if makers else Any
+        with dropping.set(Dropping.ALWAYS if dropping.get() is Dropping.ALWAYS else Dropping.UNLESS_RENAMED):
+            value = self.read(data, made, facts, returns_of)
+        if fits(value, annotation):
+            return value
+        if has_fact(facts, CONVERTED):
+            with dropping.set(Dropping.ALWAYS):
+                return self.of(annotation).read(value, without_facts(facts, CONVERTED))
+        # Not every annotation is the class of its values. One of pydantic may be a constraint.
+        with suppress(PayloadError):
+            if Comparison().difference(value, self.of(annotation).read(value, {EXACT: []})) is None:
+                return value
+        reason, path = wrong_type(value, annotation) or (wrong_class(value, annotation), "$")
+        raise PayloadError(f"{reason}. An output is not converted, so declare the type that it has", path)
 
     def read_member(
         self, holder: Any, step: str | int, annotation: Any, facts: Facts, returns_of: ReturnsOf
     ) -> Any:
         """Do what `read` does for one member of a JSON object or list; the facts are those of the holder."""
+        node = facts_at(facts, step)
+        if EXACT in facts and MADE_BY not in node:
+            node = node | {EXACT: []}
         try:
-            return self.read(holder[step], annotation, facts_at(facts, step), returns_of)
+            return self.read(holder[step], annotation, node, returns_of)
         except PayloadError as error:
             raise PayloadError(error.reason, "$" + json_text.step(step) + error.path[1:]) from None
 
     def _read_members(self, data: Any, kind: Any, facts: Facts, returns_of: ReturnsOf) -> Any:
-        """Read a container member by member, because each member may have a class of its own."""
-        read = partial(self.read_member, data, facts=facts, returns_of=returns_of)
+        """Read a container member by member, because each member may be the output of another function."""
+        content = content_of(data)
+        read = partial(self.read_member, content, facts=facts, returns_of=returns_of)
+        members: Any
         if is_typed_dict(kind):
-            kept = {key: read(key, value_type(kind, key)) for key in data if key in field_types(kind)}
-            check_dropped(self.converter, kind, data, field_types(kind))
-            return kept
-        # The hook for `Any` passes a member on as it is, so the codecs below only build the container.
-        if is_mapping(kind):
-            members = {key: read(key, value_type(kind)) for key in data}
-            return self.of(origin_of(kind)[key_type(kind), Any]).read(members, {})
-        elements = [read(index, hint) for index, hint in enumerate(element_types(kind, len(data)))]
-        return (
-            origin_of(kind)(*elements)
-            if is_named_tuple(kind)
-            else self.of(origin_of(kind)).read(elements, {})
-        )
+            declared, extra = field_types(kind), facts.get(EXTRA_KEYS, ())
+            try:
+                check_dropped(self.converter, kind, content, declared, extra)
+            except Inside as error:
+                raise PayloadError(*explain(error, kind)) from None
+            members = {
+                key: read(key, value_type(kind, key)) for key in content if key in declared or key in extra
+            }
+            shell: Any = Any
+        elif type(content) is dict:
+            members = {key: read(key, value_type(kind)) for key in content}
+            shell = Any if is_anything(kind) else origin_of(kind)[key_type(kind), Any]
+        else:
+            members = [read(index, hint) for index, hint in enumerate(element_types(kind, len(content)))]
+            if is_named_tuple(kind):
+                return origin_of(kind)(*members)
+            shell = origin_of(kind)
+        # The hook for `Any` passes a member on as it is, so this codec only builds the container.
+        if type(data) is Tag:
+            return self.of(shell).read(Tag(data.name, members), {EXACT: []})
+        return self.of(shell).read(members, {EXACT: []} if EXACT in facts else {})
 
 
-def _drops_keys(data: Any, kind: Any) -> bool:
+def _has_other_keys(data: Any, kind: Any) -> bool:
     return is_typed_dict(kind) and not data.keys() <= field_types(kind).keys()
 
 
-def _holds(kind: Any, data: Any) -> bool:
+def holds(kind: Any, data: Any) -> bool:
     """Whether a type is a container that a JSON object or list may stand for."""
+    if is_anything(kind):
+        return type(data) in (dict, list)
     if type(data) is dict:
         return is_mapping(kind) or (is_typed_dict(kind) and origin_of(kind).__required_keys__ <= data.keys())
-    return (is_array(kind) or is_named_tuple(kind)) and len(element_types(kind, len(data))) == len(data)
+    is_list = type(data) is list and (is_array(kind) or is_named_tuple(kind))
+    return is_list and len(element_types(kind, len(data))) == len(data)

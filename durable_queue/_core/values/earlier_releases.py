@@ -1,21 +1,21 @@
-"""Lets an output of a subclass reach a parameter of its base class whole.
+"""Reads the subclasses that releases up to 0.9.0 have named in the facts of a value.
 
-JSON does not say which class a value had. The function that has made the output does, by its return annotation. So the
-reader's annotation is narrowed: each base class in it is replaced by the subclass that the function returns there.
+They have read an output by the annotation of its reader, *narrowed* by that of its function: each base class in it is
+replaced by the subclass that the function returns there.
 """
 
-from collections.abc import Mapping
-from typing import Any, TypedDict, cast, get_args
+from collections.abc import Iterator
+from typing import Any, TypedDict, get_args
 
-from durable_queue._core.util.json_text import SCALARS
 from durable_queue._core.values.annotations import (
     alternatives,
+    cached,
     class_of,
     field_types,
     fixed_types,
-    has_fields,
     is_anything,
-    is_instance,
+    is_array,
+    is_mapping,
     is_named_tuple,
     is_subclass,
     is_typed_dict,
@@ -23,13 +23,10 @@ from durable_queue._core.values.annotations import (
     origin_of,
     type_name,
     union_of,
-    with_arguments_of,
 )
-from durable_queue._core.values.collection_hooks import is_array, is_mapping
-from durable_queue._core.values.delivered import Delivered
-from durable_queue._core.values.pairs import is_record, member_pairs
+from durable_queue._core.values.fitting import member_pairs
+from durable_queue._core.values.hooks import Refusal
 from durable_queue._core.values.pydantic import without_arguments
-from durable_queue._core.values.round_trip import cached_alternatives, cached_field_types, typed_parts
 
 type _Pairs = tuple[tuple[Any, Any], ...]
 
@@ -104,31 +101,36 @@ def _array(kind: Any, reader: Any, inner: tuple[Any, ...]) -> Any:
     return origin_of(reader)[union_of(inner), *get_args(reader)[1:]]
 
 
-def note_undeclared(delivered: Delivered, root: object, declared: Any) -> None:
-    """Add the subclasses that stand for a base class in a value, and the undeclared keys of its typed dicts."""
-    left, seen = [(root, declared)], set()
-    while left:
-        value, hint = left.pop()
-        if type(value) in SCALARS or id(value) in seen:
-            continue
-        seen.add(id(value))
-        members = [each for each in cached_alternatives(hint) if is_instance(value, without_arguments(each))]
-        is_declared = any(
-            without_arguments(class_of(each)) is without_arguments(type(value)) for each in members
-        )
-        if members and not is_declared and (has_fields(type(value)) or isinstance(value, str | int | float)):
-            delivered.classes.add(type(value))
-            members.append(with_arguments_of(members[0], type(value)))
-        for member in filter(_has_typed_parts, members):
-            if is_typed_dict(member):
-                declared_keys = cached_field_types(member)
-                delivered.keys.update(key for key in cast(Any, value) if key not in declared_keys)
-            elif isinstance(value, Mapping):
-                left += [(key, key_type(member)) for key in value]
-            left += [
-                (item, inner) for _, item, inner in typed_parts(value, member) if type(item) not in SCALARS
-            ]
+cached_narrowed = cached(narrowed)
 
 
-def _has_typed_parts(kind: Any) -> bool:
-    return is_array(kind) or is_mapping(kind) or is_record(kind) or is_named_tuple(kind)
+def stored_subclass(names: list[str], base: type) -> type | None:
+    """Return the subclass of a base that the fact ``class`` names; None if the value was not of one.
+
+    Nothing is imported: the class is looked for among the subclasses that the program has defined.
+    """
+    own, *bases = (name.rpartition(":")[2] for name in names)
+    if names[0] == name_in_facts(base) or (bases and base.__qualname__ not in bases):
+        return None
+    # A later definition wins, because a class with slots or from a notebook leaves its earlier ones behind.
+    namesakes = {name_in_facts(each): each for each in _subclasses_of(base) if each.__qualname__ == own}
+    if names[0] in namesakes:
+        return namesakes[names[0]]
+    if len(namesakes) == 1:
+        # The class has moved to another module.
+        return next(iter(namesakes.values()))
+    if bases and (namesakes or own != base.__qualname__):
+        raise Refusal(f"was stored as {names[0]!r}, which is not defined here; import its module")
+    return None
+
+
+def name_in_facts(kind: type) -> str:
+    """Return how the fact ``class`` names a class."""
+    return f"{kind.__module__}:{kind.__qualname__}"
+
+
+def _subclasses_of(base: type) -> Iterator[type]:
+    subclass: type
+    for subclass in type.__subclasses__(base):
+        yield subclass
+        yield from _subclasses_of(subclass)
