@@ -1,11 +1,14 @@
-"""A value that 0.4.0 accepts has the same text and facts today, because they name cache entries and runs."""
+"""A value that 0.4.0 accepts can be given the same text and facts today, because they name cache entries and runs."""
 
+import ast
 import os
 import subprocess
 import sys
 
 import pytest
 
+from durable_queue._core.model.earlier_values import earlier_form
+from durable_queue._core.model.facts import CLASS, facts_from, facts_text, without_facts
 from tests.docs.pages import ROOT
 from tests.earlier_releases.releases import THIS_RELEASE
 from tests.helpers.earlier_releases import packages_of
@@ -18,8 +21,6 @@ from tests.generated.plain_calls import kinds, programs
 exec("\\n".join([programs.HEADER.rpartition("\\n")[0], *programs.IMPORTS.values()]))
 from durable_queue import PayloadError
 from durable_queue.serialization import make_converter
-from durable_queue._core.values.codec import write_result
-from durable_queue._core.values.values import ValueCodecs
 
 codecs = ValueCodecs(make_converter())
 AROUND = {"{}": "{}", "list[{}]": "[{}]", "dict[str, {}]": "{{'b': {0}, 'a': {0}}}", "Box[{}]": "Box({})"}
@@ -35,7 +36,15 @@ for kind, values in kinds.VALUES.items():
                         stored = codecs.of(eval(annotation)).write(eval(source))
                 except PayloadError:
                     continue
-                print(ascii((source, annotation, stored)))
+                print(ascii(((source, annotation), stored)))
+"""
+IMPORTS_OF_0_4_0 = """
+from durable_queue.serialization._codec import write_result
+from durable_queue.serialization._values import ValueCodecs
+"""
+IMPORTS_OF_TODAY = """
+from durable_queue._core.values.texts import write_undeclared as write_result
+from durable_queue._core.values.values import ValueCodecs
 """
 
 
@@ -45,11 +54,19 @@ def test_the_stored_form_of_a_value_is_that_of_0_4_0():
     def stored_by(library, program):
         environment = os.environ | {"PYTHONPATH": os.pathsep.join([str(library), str(ROOT)])}
         command = [sys.executable, "-BPc", program]
-        return set(subprocess.check_output(command, env=environment, text=True).splitlines())
+        lines = subprocess.check_output(command, env=environment, text=True).splitlines()
+        return dict(map(ast.literal_eval, lines))
 
-    earlier = stored_by(packages_of("2c04459"), PROGRAM.replace("_core.values.", "serialization._"))
-    today = stored_by(THIS_RELEASE, PROGRAM)
+    earlier = stored_by(packages_of("2c04459"), IMPORTS_OF_0_4_0 + PROGRAM)
+    today = stored_by(THIS_RELEASE, IMPORTS_OF_TODAY + PROGRAM)
 
-    assert earlier - today == set()
+    for (source, annotation), stored in earlier.items():
+        text, facts = today[source, annotation]
+        if annotation is not None and "numpy." not in source and "+05:45" not in source:
+            # It has exactly the declared class, and no offset that 0.4.0 has dropped.
+            assert (text, facts) == stored, source
+        text, facts = earlier_form(text, facts_text(facts))
+        # 0.4.0 has not noted the class of a result without an annotation.
+        assert (text, without_facts(facts_from(facts), *([] if annotation else [CLASS]))) == stored, source
     assert len(today) > len(earlier) > 500
-    assert any("$float" in line for line in earlier)
+    assert any("$float" in text for text, _ in earlier.values())

@@ -147,7 +147,7 @@ class Everything:
     some: set[int] = dataclasses.field(default_factory=lambda: {10, 9, 1})
     frozen: frozenset[str] = frozenset({"b", "a"})
     abstract: AbstractSet[Color] = frozenset({Color.RED})
-    sequence: Sequence[int] = (1, 2)
+    sequence: Sequence[int] = dataclasses.field(default_factory=lambda: [1, 2])
     line: deque[int] = dataclasses.field(default_factory=lambda: deque([1, 2]))
     mapping: Mapping[str, timedelta] = dataclasses.field(default_factory=lambda: {"a": timedelta(1)})
     by_uuid: dict[UUID, Point] = dataclasses.field(default_factory=lambda: {UUID(int=1): Point(1)})
@@ -179,6 +179,12 @@ EVERYTHING_TEXT = (
 )
 
 
+def task_with(kind, **others):
+    """A task class whose first field is named `field`."""
+    fields = {"field": kind, **others}
+    return attrs.make_class("Task", {name: attrs.field(type=hint) for name, hint in fields.items()})
+
+
 def codec_of(task_class, converter=None):
     return PayloadCodec(converter, task_class) if converter else _default_codec(task_class)
 
@@ -191,6 +197,11 @@ def _default_codec(task_class):
 def round_trip(task):
     codec = codec_of(type(task))
     return codec.decode(codec.encode(task))
+
+
+def arrived(kind, value):
+    """What comes back of a value in a field of some type."""
+    return round_trip(task_with(kind)(value)).field
 
 
 def refusal(function, *args):

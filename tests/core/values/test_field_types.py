@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NotRequired, Required, TypedDict, TypeVar
 from uuid import UUID
 
-import attrs
 import pytest
 import typing_extensions
 
@@ -22,10 +21,12 @@ from tests.helpers.payload_samples import (
     Point,
     Rights,
     UserId,
+    arrived,
     codec_of,
     refusal,
     refused,
     round_trip,
+    task_with,
     undecodable,
 )
 from tests.helpers.platforms import IS_WINDOWS, needs_windows, not_on_windows
@@ -33,11 +34,6 @@ from tests.helpers.platforms import IS_WINDOWS, needs_windows, not_on_windows
 
 class Noted(TypedDict):
     sizes: list[Annotated[int, {"unit": "px"}]]
-
-
-def task_with(kind, **others):
-    fields = {"field": kind, **others}
-    return attrs.make_class("Task", {name: attrs.field(type=hint) for name, hint in fields.items()})
 
 
 @pytest.mark.parametrize(
@@ -81,22 +77,22 @@ def test_keys_of_every_type_come_back(kind, value, text):
     [
         (dict[int, int], {True: 1}, "$.field.true: is not a valid int (ValueError)"),
         (dict[int, int], {1.5: 1}, "$.field.*: is not a valid int (ValueError)"),
-        (dict[int, int], {"1": 1}, "$.field: has a key that does not come back equal"),
-        (dict[int | str, int], {1: 1}, "$.field: has a key that does not come back equal"),
-        (dict[int | str, int], {1: 1, "1": 2}, "$.field: object keys must be strings, not int"),
-        (dict[str, int], {1: 1}, "$.field: object keys must be strings, not int"),
-        (dict[Any, int], {1: 1}, "$.field: object keys must be strings, not int"),
-        (
-            dict[float, int],
-            {float("nan"): 1, float("-nan"): 2},
-            "$.field: object keys must be strings, not float",
-        ),
+        (dict[int, int], {"1": 1}, "$.field.*: comes back as int instead of str"),
+        (dict[str, int], {1: 1}, "$.field.*: must be a string, not an integer"),
+        (dict[float, int], {float("nan"): 1, float("-nan"): 2}, "$.field: has several NaN"),
     ],
     ids=str,
 )
 def test_a_key_that_would_change_is_refused(kind, value, message):
     """S2.2: where the text of a key would be read as another one, nothing is stored."""
-    assert refused(task_with(kind)(value)) == message
+    assert refused(task_with(kind)(value)).startswith(message)
+
+
+@pytest.mark.parametrize("kind", [int | str, Any], ids=str)
+@pytest.mark.parametrize("value", [{1: 1}, {"1": 1}, {1: 1, "1": 2}], ids=str)
+def test_keys_with_the_same_text_are_told_apart(kind, value):
+    """S2.2."""
+    assert arrived(dict[kind, int], value) == value
 
 
 class Size(NamedTuple):

@@ -13,7 +13,7 @@ import pytest
 from durable_queue import DurableQueue, MemoryQueueStorage, PayloadError, TaskStatus
 from durable_queue._core.util import json_text
 from durable_queue.serialization import encode_result, make_converter
-from tests.helpers.payload_samples import FIVE, Node, codec_of, with_hooks
+from tests.helpers.payload_samples import FIVE, Node, codec_of, task_with, with_hooks
 
 LIMIT = 20_000
 TEXT, BLOB = "x" * 10_000, bytes(10_000)
@@ -40,8 +40,9 @@ class Keyed(TypedDict):
     blob: bytes
 
 
-def task_with(kind):
-    return attrs.make_class("Task", {"field": attrs.field(type=kind)})
+@attrs.frozen
+class Holder:
+    field: Any
 
 
 def tree(depth):
@@ -79,7 +80,7 @@ def test_a_huge_value_is_refused_without_a_copy(name, way):
     codec = codec_of(type(task), converter)
     encode = {
         "payload": lambda: codec.encode(task),
-        "instance as result": lambda: encode_result(converter, task),
+        "instance as result": lambda: encode_result(converter, Holder(task.field)),
         "result": lambda: encode_result(converter, task.field),
     }[way]
 

@@ -2,13 +2,16 @@
 
 import json
 from collections import OrderedDict
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from decimal import Decimal
 
 import pytest
 
-from durable_queue import PayloadError
+from durable_queue import DurableQueue, MemoryQueueStorage, PayloadError, StoredTask, task
 from durable_queue._core.util import json_text
+from durable_queue._core.util.tags import Tag
+from durable_queue._core.values.codec import decode_result
+from durable_queue.serialization import make_converter
 from tests.helpers.payload_samples import NAIVE, RING, SECRET, Level, Name, Text, refusal
 
 
@@ -173,3 +176,74 @@ def test_a_long_string_has_the_text_that_the_json_module_gives(end):
     text = json_text.encode(value, length=len(value["long"]))
 
     assert text == json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+
+
+LOOKALIKES = [
+    {"$py.date": "2030-01-31"},
+    {"$$py.date": "2030-01-31"},
+    {"$py.date": "2030-01-31", "more": 1},
+    {"$py.tuple": {"$py.": {"$float": "NaN"}}},
+    {'{"$py.date": ': '{"$py.date": "2030-01-31"}'},
+]
+
+
+@pytest.mark.parametrize("value", LOOKALIKES, ids=str)
+def test_a_dict_that_looks_like_a_tag_stays_a_dict(value):
+    """S2.2: alone, beside a tag and inside one."""
+    tagged = [value, Tag("tuple", [value])]
+    text = json_text.encode(tagged)
+
+    assert json_text.decode(json_text.encode(value)) == value
+    assert repr(json_text.decode(text)) == repr(tagged)
+    assert json_text.plain(text) == [value, [value]]
+
+
+@task
+def echo(value):
+    return value
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [
+        (date(2030, 1, 31), {"$py.date": "2030-01-31"}),
+        ({"$py.date": "2030-01-31"}, {"$$py.date": "2030-01-31"}),
+        ({"$$py.date": "2030-01-31"}, {"$$$py.date": "2030-01-31"}),
+        ({"$py.date": 1, "more": (2,)}, {"$py.date": 1, "more": {"$py.tuple": [2]}}),
+        (({"$py.set": {1}},), {"$py.tuple": [{"$$py.set": {"$py.set": [1]}}]}),
+        ((float("inf"),), {"$py.tuple": [{"$float": "Infinity"}]}),
+    ],
+    ids=str,
+)
+async def test_the_json_of_a_record_keeps_tags_and_lookalikes_apart(value, shown):
+    """S1.11: it may pass through any JSON library, which drops the space of a tag."""
+    async with DurableQueue(MemoryQueueStorage(), tasks=[echo]) as queue:
+        record = await queue.wait(await queue.enqueue(echo.bind(value)))
+    data = json.loads(json.dumps(record.to_json(), allow_nan=False))
+    again = StoredTask.from_json(data)
+
+    assert (data["payload"], data["result"]) == ({"value": shown}, shown)
+    assert (again.payload_text, again.result_text) == (record.payload_text, record.result_text)
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (f'{{"$py.date": "2030-01-31","{SECRET}":1}}', "$: a stored tag is damaged"),
+        (f'{{"$py.date": "{SECRET}"', "$: stored text is not valid JSON"),
+        (f'[{{"$py.date": "{SECRET}"}}]', "$[0]: is not a valid date (ValueError)"),
+        (f'{{"$py.tuple": "{SECRET}"}}', "$: has a tag that is damaged, or is of a later release"),
+        (f'{{"$py.future": ["{SECRET}"]}}', "$: has a tag that is damaged, or is of a later release"),
+        (f'{{"$py.deque(x)": ["{SECRET}"]}}', "$: is not a valid"),
+        (f'{{"$py.defaultdict(print)": {{"a":"{SECRET}"}}}}', "$: is not a valid"),
+        (f'{{"$py.dict+keys": {{"{SECRET}":1}}}}', "$: stored text is not valid JSON"),
+        (f'{{"$py.gone:Class": "{SECRET}"}}', "$: was stored as 'gone:Class', which is not defined here"),
+        (f'{{"$py.json:loads": "{SECRET}"}}', "$: was stored as 'json:loads', which is not defined here"),
+    ],
+)
+def test_a_damaged_tag_is_refused_without_its_content(text, message):
+    """S1.8, S1.11."""
+    error = refusal(decode_result, make_converter(), text)
+
+    assert str(error).startswith(message)
+    assert SECRET not in str(error)

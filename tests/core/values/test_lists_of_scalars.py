@@ -13,10 +13,10 @@ class Numbers:
     sizes: list[float] = attrs.Factory(list)
 
 
-def test_the_declared_collection_and_scalar_come_back():
+def test_the_declared_collection_comes_back_and_an_int_stays_one():
     task = PayloadCodec(make_converter(), Numbers).decode('{"counts":[1,2],"sizes":[1.5,2]}')
 
-    assert repr(task) == "Numbers(counts=(1, 2), sizes=[1.5, 2.0])"
+    assert repr(task) == "Numbers(counts=(1, 2), sizes=[1.5, 2])"
 
 
 @pytest.mark.parametrize(

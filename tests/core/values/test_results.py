@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from durable_queue import PayloadError
+from durable_queue._core.values.codec import decode_result
 from durable_queue.serialization import encode_result, make_converter
 from tests.helpers.payload_samples import (
     NOON,
@@ -22,8 +23,12 @@ from tests.helpers.payload_samples import (
     Point,
     Text,
     refusal,
+    task_with,
     with_hooks,
 )
+
+SAMPLES = "$py.tests.helpers.payload_samples"
+NOON_TEXT = '"2030-01-01T12:00:00.000005+00:00"'
 
 
 @pytest.mark.parametrize(
@@ -35,45 +40,46 @@ from tests.helpers.payload_samples import (
         ("", '""'),
         ([], "[]"),
         ({"b": [1, None], "a": 0.5}, '{"b":[1,null],"a":0.5}'),
-        ((1, (2, "x")), '[1,[2,"x"]]'),
-        (NOON, '"2030-01-01T12:00:00.000005+00:00"'),
-        (
-            {"at": NOON, "points": [Point(1)]},
-            '{"at":"2030-01-01T12:00:00.000005+00:00","points":[{"x":1,"y":0.0}]}',
-        ),
-        (Point(1), '{"x":1,"y":0.0}'),
-        (defaultdict(list, a=[1]), '{"a":[1]}'),
-        (Place(1, NOON), '[1,"2030-01-01T12:00:00.000005+00:00"]'),
-        (Color.RED, '"red"'),
-        (Level.HIGH, "3"),
-        (Text("x"), '"x"'),
-        (Decimal("1.5"), '"1.5"'),
-        (pathlib.PurePosixPath("a/b"), '"a/b"'),
+        ((1, (2, "x")), '{"$py.tuple": [1,{"$py.tuple": [2,"x"]}]}'),
+        ({2, 1}, '{"$py.set": [1,2]}'),
+        ([{"a": frozenset()}], '[{"a":{"$py.frozenset": []}}]'),
+        ({1: "a", "b": 2}, r'{"$py.dict+keys": {"1":"a","\"b\"":2}}'),
+        ({"$py.tuple": [1]}, '{"$py.tuple":[1]}'),
+        (defaultdict(list, a=[1]), '{"$py.defaultdict(list)": {"a":[1]}}'),
+        (NOON, f'{{"$py.datetime": {NOON_TEXT}}}'),
+        (Decimal("1.5"), '{"$py.Decimal": "1.5"}'),
+        (pathlib.PurePosixPath("a/b"), '{"$py.PurePosixPath": "a/b"}'),
+        (Point(1), f'{{"{SAMPLES}:Point": {{"x":1,"y":0.0}}}}'),
+        (Place(1, NOON), f'{{"{SAMPLES}:Place": [1,{NOON_TEXT}]}}'),
+        (Color.RED, f'{{"{SAMPLES}:Color": "red"}}'),
+        (Level.HIGH, f'{{"{SAMPLES}:Level": 3}}'),
+        (Text("x"), f'{{"{SAMPLES}:Text": "x"}}'),
     ],
     ids=repr,
 )
-def test_a_result_is_json_or_what_the_converter_makes_of_it(value, text):
-    """S5.1: JSON values stay as they are; tuples become lists, and known classes what the converter says."""
+def test_a_result_is_json_or_has_a_tag_and_comes_back(value, text):
+    """S5.1: JSON values stay as they are, and a tag has what the converter makes of any other."""
+    again = decode_result(make_converter(), text)
+
     assert encode_result(make_converter(), value) == text
+    assert (type(again), repr(again)) == (type(value), repr(value))
 
 
 @pytest.mark.parametrize(
     ("value", "message"),
     [
-        ({1, 2}, r"^\$: a value of type set is not JSON; return a sorted list$"),
-        ([{"a": frozenset()}], r"^\$\[0\]\.a: a value of type frozenset is not JSON; return a sorted list$"),
-        (lambda: None, r"^\$: a value of type function is not JSON$"),
-        (object(), r"^\$: a value of type object is not JSON$"),
-        (Money(1), r"^\$: a value of type Money is not JSON$"),
-        (sys.stdout.__class__, r"^\$: a value of type type is not JSON$"),
+        (lambda: None, r"^\$: a value of type function cannot be stored; "),
+        (object(), r"^\$: a value of type object cannot be stored; "),
+        (Money(1), r"^\$: a value of type Money cannot be stored; "),
+        (sys.stdout.__class__, r"^\$: a value of type type cannot be stored; "),
         ([10**5000], r"^\$\[0\]: an int of more than 640 digits cannot be stored$"),
         ("\ud800", r"^\$: a string with a lone surrogate cannot be stored$"),
-        ({1: "a"}, r"^\$: object keys must be strings, not int$"),
+        (task_with(int)(1), r"^\$: Task is not declared here.* at the top level of a module$"),
         (RING, r"nested deeper than 100 levels$"),
-        (Bill(Money(1)), r"^\$\.total: a value of type Money is not JSON$"),
+        (Bill(Money(1)), r"^\$\.total: a value of type Money cannot be stored; "),
     ],
 )
-def test_a_result_that_is_not_json_is_refused_by_its_type(value, message):
+def test_a_result_that_cannot_be_stored_is_refused_by_its_type(value, message):
     """S1.7, S5.1: a result that cannot be encoded is refused, and the message names its type and path."""
     with pytest.raises(PayloadError, match=message) as caught:
         encode_result(make_converter(), value)
@@ -93,10 +99,9 @@ def test_a_hook_that_raises_is_told_by_its_place():
 def test_an_open_file_is_no_result(tmp_path):
     """S5.1: an open file is refused by its type."""
     with (tmp_path / "file").open("w", encoding="utf-8") as file:
-        assert (
-            refusal(encode_result, make_converter(), file).reason
-            == "a value of type TextIOWrapper is not JSON"
-        )
+        error = refusal(encode_result, make_converter(), file)
+
+    assert error.reason.startswith("a value of type TextIOWrapper cannot be stored")
 
 
 def test_a_result_that_grows_without_end_is_refused_soon(monkeypatch):

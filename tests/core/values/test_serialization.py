@@ -6,12 +6,11 @@ import dataclasses
 import pathlib
 import subprocess
 import sys
-from collections import Counter, defaultdict
-from datetime import UTC, date, datetime, timedelta, timezone
+from collections import Counter, defaultdict, deque
+from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Any, Literal, TypedDict
 from uuid import UUID
-from zoneinfo import ZoneInfo
 
 import attrs
 import pytest
@@ -23,9 +22,11 @@ from tests.helpers.payload_samples import (
     FIVE,
     NAIVE,
     NOON,
+    Circle,
     Color,
     Everything,
     Level,
+    Money,
     Node,
     Place,
     Point,
@@ -66,29 +67,21 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"whole": 1.0}, "$.whole: must be an integer, not a number"),
         ({"number": True}, "$.number: must be a number, not a boolean"),
         ({"number": "1"}, "$.number: must be a number, not a string"),
-        ({"number": 2**53 + 1}, "$.number: does not come back equal"),
-        ({"number": 10**400}, "$.number: is not a valid float (OverflowError)"),
         ({"yes": 1}, "$.yes: must be a boolean, not an integer"),
         ({"yes": None}, "$.yes: must be a boolean, not null"),
         ({"maybe": "x"}, "$.maybe: must be an integer or null, not a string"),
         ({"maybe": True}, "$.maybe: must be an integer or null, not a boolean"),
         ({"either": 1.5}, "$.either: must be a string or an integer, not a number"),
         ({"either": True}, "$.either: must be a string or an integer, not a boolean"),
-        ({"anything": (1, 2)}, "$.anything: a value of type tuple is not JSON"),
-        ({"anything": [{"at": NOON}]}, "$.anything[0].at: a value of type datetime is not JSON"),
-        ({"anything": {1: "a"}}, "$.anything: object keys must be strings, not int"),
-        ({"anything": Level.HIGH}, "$.anything: a value of type Level is not JSON"),
-        ({"anything": Point(1)}, "$.anything: a value of type Point is not JSON"),
-        ({"thing": {1}}, "$.thing: a value of type set is not JSON"),
-        ({"things": {"a": b""}}, "$.things.a: a value of type bytes is not JSON"),
+        ({"anything": [{"a": Money(1)}]}, "$.anything[0].a: a value of type Money cannot be stored"),
+        ({"anything": {Money(1): 1}}, "$.anything.*: a value of type Money cannot be stored"),
+        ({"anything": defaultdict(lambda: 0)}, "$.anything: is a defaultdict whose factory cannot be stored"),
+        ({"point": Circle(1)}, "$.point: must be of type Point, not Circle"),
         ({"at": date(2030, 1, 1)}, "$.at: must be of type datetime, not date"),
         ({"at": "2030-01-01T00:00:00+00:00"}, "$.at: must be of type datetime, not str"),
-        ({"day": NOON}, "$.day: must be a date, not a datetime"),
         ({"wait": 5}, "$.wait: must be of type timedelta, not int"),
         ({"uuid": str(UUID(int=5))}, "$.uuid: must be of type UUID, not str"),
         ({"price": 1}, "$.price: must be a string, not an integer"),
-        ({"price": Decimal("NaN")}, "$.price: does not come back equal"),
-        ({"price": Decimal("sNaN")}, "$: is not a valid Everything (InvalidOperation)"),
         ({"blob": bytearray(b"x")}, "$.blob: must be of type bytes, not bytearray"),
         ({"path": "a/b"}, "$.path: must be of type Path, not str"),
         ({"color": "red"}, "$.color: must be of type Color, not str"),
@@ -104,9 +97,8 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"pair": Place(1, NOON)}, "$.pair[1]: must be of type str, not datetime"),
         ({"row": [NOON]}, "$.row: must be of type tuple[datetime.datetime, ...], not list"),
         ({"text": pathlib.PurePosixPath()}, "$.text: must be of type str, not PurePosixPath"),
-        ({"maybe": b""}, "$.maybe: must be of type int | None, not bytes"),
+        ({"maybe": b""}, "$.maybe: must be an integer or null, not bytes"),
         ({"maybe_point": Point(b"")}, "$.maybe_point.x: must be of type int, not bytes"),
-        ({"points": [Point(1), Point3(1)]}, "$.points[1]: must be of type Point, not its subclass Point3"),
         ({"by_uuid": {FIVE: b""}}, "$.by_uuid.*: must be of type Point, not bytes"),
         ({"pair": (1, b"")}, "$.pair[1]: must be of type str, not bytes"),
         ({"place": Place(1, b"")}, "$.place[1]: must be of type datetime, not bytes"),
@@ -115,7 +107,7 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"some": {"a"}}, "$.some[0]: must be an integer, not a string"),
         ({"sequence": "ab"}, "$.sequence: must be a list, not a string"),
         ({"by_uuid": {"x y": Point(1)}}, "$.by_uuid.*: is not a valid UUID (ValueError)"),
-        ({"by_uuid": {UUID(int=1): Point(1), str(UUID(int=1)): Point(2)}}, "$.by_uuid: object keys must be"),
+        ({"by_uuid": {UUID(int=1): Point(1), str(UUID(int=1)): Point(2)}}, "$.by_uuid: does not come back"),
         ({"exactly": True}, "$.exactly: is not one of the literal values"),
         ({"exactly": 1.0}, "$.exactly: is not one of the literal values"),
         ({"exactly": [1]}, "$.exactly: is not one of the literal values"),
@@ -123,22 +115,50 @@ def test_every_kind_of_field_comes_back_equal_and_of_the_same_type():
         ({"options": {"level": "x"}}, "$.options.level: must be an integer, not a string"),
         ({"options": []}, "$.options: must be an object, not a list"),
         ({"point": {"x": 1}}, "$.point: must be of type Point, not dict"),
-        ({"point": Point3(1)}, "$.point: must be of type Point, not its subclass Point3"),
         ({"point": 5}, "$.point: must be an object, not an integer"),
         ({"maybe_point": Point("x")}, "$.maybe_point.x: must be an integer, not a string"),
         ({"points": [Point(1), {"x": 1}]}, "$.points[1]: must be of type Point, not dict"),
         ({"by_uuid": {FIVE: {"x": 1}}}, "$.by_uuid.*: must be of type Point, not dict"),
-        ({"options": {"level": 1, "extra": 2}}, "$.options: has a key that Options does not declare"),
         ({"points": [Point(1), Point(True)]}, "$.points[1].x: must be an integer, not a boolean"),
-        ({"bare_list": [NOON]}, "$.bare_list[0]: a value of type datetime is not JSON"),
-        ({"bare_list": [Level.HIGH]}, "$.bare_list[0]: a value of type Level is not JSON"),
-        ({"bare_dict": {"a": (1,)}}, "$.bare_dict.a: a value of type tuple is not JSON"),
     ],
     ids=lambda value: next(iter(value)) if isinstance(value, dict) else None,
 )
 def test_a_value_that_would_change_is_refused_with_its_path(change, message):
     """S2.2, S1.11: nothing is coerced; a value of another type than declared is refused, with its path."""
     assert refused(Everything(**change)).startswith(message)
+
+
+MISSING = sentinel("MISSING")
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("number", 3),
+        ("number", 10**400),
+        ("whole", Level.HIGH),
+        ("day", NOON),
+        ("price", Decimal("NaN")),
+        ("price", Decimal("sNaN")),
+        ("point", Point3(1, 0.5, 2)),
+        ("points", [Point(1), Point3(1)]),
+        ("sequence", (1, 2)),
+        ("line", deque([1], maxlen=2)),
+        ("mapping", frozendict(a=timedelta(1))),
+        ("options", {"level": 1, "extra": (2,)}),
+        ("anything", [{"at": NOON}, (1, 2), Point(1), Level.HIGH]),
+        ("anything", {1: "a", "1": "b", (2, None): "c"}),
+        ("anything", [range(1, 9, 2), MISSING]),
+        ("anything", {"$py.date": "2030-01-31"}),
+        ("thing", {1}),
+        ("things", {"a": b""}),
+        ("bare_list", [NOON, Level.HIGH]),
+        ("bare_dict", {"a": (1,)}),
+    ],
+)
+def test_a_value_that_fits_its_field_is_not_converted(field, value):
+    """S2.2: compared by repr, which also shows the class and the state."""
+    assert repr(getattr(round_trip(Everything(**{field: value})), field)) == repr(value)
 
 
 @pytest.mark.parametrize("field", ["at", "maybe_at"])
@@ -163,15 +183,14 @@ class Unions:
 
 
 def test_unions_come_back_equal():
-    """S2.2: the members of unions come back as what they were; an int in place of a float as a float."""
+    """S2.2: the members of unions come back as what they were, and so does an int in place of a float."""
     for task in (
         Unions(),
+        Unions(number=3),
         Unions(number=1.5, word="a", mixed="a", color=Color.RED, deep=[{"a": None, "b": 0.5}]),
         Unions(word=1, mixed=UUID(int=5)),
     ):
         assert repr(round_trip(task)) == repr(task)
-
-    assert repr(round_trip(Unions(number=3)).number) == "3.0"
 
 
 class Address(TypedDict):
@@ -218,24 +237,6 @@ def test_containers_come_back_equal():
 def test_containers_are_strict(text, message):
     """S1.11: the path leads into every kind of container, and members of typed dicts are required."""
     assert undecodable(Containers, text) == message
-
-
-REPEATED = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
-
-
-@pytest.mark.parametrize(
-    ("field", "value", "expected"),
-    [
-        ("number", 3, 3.0),
-        ("at", NOON.astimezone(timezone(timedelta(hours=2))), NOON),
-        # In a repeated hour a datetime equals none of another zone (PEP 495).
-        ("at", REPEATED, datetime(2030, 10, 27, 0, 30, tzinfo=UTC)),
-        ("at", REPEATED.replace(fold=1), datetime(2030, 10, 27, 1, 30, tzinfo=UTC)),
-    ],
-)
-def test_the_documented_conversions(field, value, expected):
-    """S1.7, S2.2: an int in a float field becomes a float, and an aware datetime the same instant in UTC."""
-    assert repr(getattr(round_trip(Everything(**{field: value})), field)) == repr(expected)
 
 
 def test_a_class_may_contain_itself():
@@ -289,9 +290,12 @@ def test_every_decoding_gives_new_objects():
     assert codec.decode(text).numbers == [1, 2]
 
 
-def test_missing_keys_take_the_defaults_of_the_class_and_unknown_ones_are_ignored():
-    """S1.11: a class may gain fields with defaults and lose fields while tasks of it are stored."""
-    assert codec_of(Point).decode('{"x": 1, "gone": [1]}') == Point(1, 0.0)
+def test_a_missing_key_takes_its_default_and_an_unknown_one_is_refused():
+    """S1.11: a class may gain fields with defaults while its tasks are stored, but none of their fields is dropped."""
+    assert codec_of(Point).decode('{"x": 1}') == Point(1, 0.0)
+    assert undecodable(Point, '{"x": 1, "gone": [1]}').startswith(
+        "$.gone: is stored, but Point has no such field"
+    )
 
 
 @pytest.mark.parametrize(

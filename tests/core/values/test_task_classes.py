@@ -94,7 +94,7 @@ def test_a_class_without_equality_is_compared_field_by_field():
     codec = codec_of(Nameless)
 
     assert codec.decode(codec.encode(Nameless([1], Nameless(2)))).other.value == 2
-    assert refused(Nameless(other=Nameless((1,)))) == "$.other.value: a value of type tuple is not JSON"
+    assert codec.decode(codec.encode(Nameless(other=Nameless((1,))))).other.value == (1,)
 
 
 @attrs.define(eq=False)
@@ -111,7 +111,7 @@ def test_a_class_that_forgets_is_refused():
     assert codec_of(Lossy).encode(task) == '{"kept":1}'
     task.count = 5
 
-    assert refused(task) == "$.count: does not come back equal"
+    assert refused(task).startswith("$.count: is an attribute that does not come back; make it a field")
 
 
 def test_a_hook_of_the_user_brings_in_a_class():
@@ -147,13 +147,13 @@ def test_a_hook_must_make_an_object_of_a_task(read):
 def test_a_hook_that_rounds_a_datetime_is_noticed():
     """S2.2: a datetime that comes back as another instant is found, with its path."""
     converter = with_hooks(datetime, lambda at: at.replace(microsecond=0).isoformat())
-    assert refused(Everything(), converter) == "$.at: does not come back equal"
+    assert refused(Everything(), converter) == "$.at: does not come back equal, or not with its time zone"
 
 
-def test_an_equality_that_raises_is_a_payload_error():
+def test_an_equality_that_raises_is_a_payload_error(monkeypatch):
     """S2.2: a class whose equality raises is refused like any other that does not come back equal."""
-    incomparable = Mock(__eq__=Mock(side_effect=RuntimeError(SECRET)))
-    converter = with_hooks(Money, lambda _: 1, lambda _: incomparable)
+    monkeypatch.setattr(Money, "__eq__", Mock(side_effect=RuntimeError(SECRET)))
+    converter = with_hooks(Money, lambda money: money.cents, Money)
 
     assert refused(Bill(Money(1)), converter) == "$: is not a valid Bill (RuntimeError)"
 

@@ -1,7 +1,6 @@
 """Generated task classes come back equal; `python -m tests.core.values.test_type_grammar 10000` tries more."""
 
 import itertools
-import json
 import sys
 import types
 from contextlib import contextmanager
@@ -9,7 +8,9 @@ from contextlib import contextmanager
 import pytest
 from hypothesis import HealthCheck, given, note, settings
 
-from durable_queue._core.values.collection_hooks import size_with
+from durable_queue._core.util import json_text
+from durable_queue._core.values.codec import decode_result
+from durable_queue._core.values.hooks import size_with
 from durable_queue.serialization import PayloadCodec, encode_result, make_converter
 from tests.core.values.type_grammar import modules, text_of
 
@@ -28,21 +29,18 @@ def imported(source):
         del sys.modules[module.__name__]
 
 
-def with_sorted_keys(text):
-    return text_of(json.loads(text))
-
-
 def check(source):
     note(source)
     with imported(source) as module:
         converter, kind = make_converter(), type(module.given)
         codec = PayloadCodec(converter, kind)
+        text = codec.encode(module.given)
+        as_result = decode_result(converter, encode_result(converter, module.given))
 
-        assert with_sorted_keys(codec.encode(module.given)) == module.text
-        assert codec.decode(module.text) == module.back
-        assert repr(codec.decode(codec.encode(module.given))) == repr(module.back)
-        assert encode_result(make_converter(), module.given) == codec.encode(module.given)
-        assert size_with(converter.get_unstructure_hook(kind), module.given) <= len(module.text)
+        assert text_of(json_text.plain(text)) == module.text
+        assert module.may_have_tags or not json_text.has_tags(text)
+        assert repr(codec.decode(text)) == repr(as_result) == repr(module.given)
+        assert size_with(converter.get_unstructure_hook(kind), module.given) <= len(text)
 
 
 @pytest.mark.slow
@@ -50,7 +48,7 @@ def check(source):
 @settings(SETTINGS, derandomize=True, max_examples=250)
 @given(modules())
 def test_a_value_of_its_declared_type_is_stored_in_the_documented_form(source):
-    """S1.11, S2.2, S5.1: it comes back as declared, and its size is never overestimated."""
+    """S1.11, S2.2, S5.1: it comes back as it was, and its size is never overestimated."""
     check(source)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import date, datetime
 from pathlib import Path
 from typing import Annotated, Generic, Literal, NamedTuple, TypeVar
 from uuid import UUID
@@ -16,7 +16,7 @@ import pytest
 from cattrs.gen import make_dict_structure_fn, make_dict_unstructure_fn, override
 from cattrs.strategies import configure_tagged_union
 
-from durable_queue.serialization import encode_result, make_converter
+from durable_queue.serialization import make_converter
 from tests.helpers.payload_samples import (
     FIVE,
     Circle,
@@ -24,17 +24,15 @@ from tests.helpers.payload_samples import (
     Point,
     Point3,
     Square,
+    arrived,
     codec_of,
     refused,
     round_trip,
+    task_with,
     undecodable,
 )
 
 T = TypeVar("T", bound=date)
-
-
-def task_with(kind):
-    return attrs.make_class("Task", {"field": attrs.field(type=kind)})
 
 
 @dataclass
@@ -77,36 +75,41 @@ REPEATED = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
 
 
 @pytest.mark.parametrize(
-    ("kind", "value", "back"),
+    ("kind", "value"),
     [
-        (Sequence[str], ["a", "b"], ("a", "b")),
-        (Iterable[str], {"b": 1, "a": 2}.keys(), ("a", "b")),
-        (dict[str, int], defaultdict(int, a=1), {"a": 1}),
-        (tuple[int], Size(1), (1,)),
-        (Mail | Letter, Letter("a"), Letter("a")),
-        (Path | list[Path], [Path("a")], [Path("a")]),
-        (Dated, Dated([date.min]), Dated([date.min])),
-        (set[datetime], {REPEATED}, {REPEATED.astimezone(UTC)}),
-        (dict[datetime, int], {REPEATED: 1}, {REPEATED.astimezone(UTC): 1}),
+        (Sequence[str], ["a", "b"]),
+        (Sequence[str], ("a", "b")),
+        (dict[str, int], defaultdict(int, a=1)),
+        (tuple[int], Size(1)),
+        (Mail | Letter, Letter("a")),
+        (Path | list[Path], [Path("a")]),
+        (Path | UUID, FIVE),
+        (Path | UUID, Path(str(FIVE))),
+        (Size | Spot, Size(1)),
+        (Size | Spot, Spot(1)),
+        (str | Path, Path("a")),
+        (str | Path, "a"),
+        (Point | str, Point3(1)),
+        (Dated, Dated([date.min])),
+        (set[datetime], {REPEATED}),
+        (dict[datetime, int], {REPEATED.replace(fold=1): 1}),
     ],
     ids=str,
 )
-def test_a_value_comes_back_as_its_field_declares(kind, value, back):
-    """S2.2: with the same content."""
-    assert repr(round_trip(task_with(kind)(value)).field) == repr(back)
+def test_a_value_comes_back_as_it_was_passed(kind, value):
+    """S2.2: also where members of a union are stored alike."""
+    assert repr(arrived(kind, value)) == repr(value)
 
 
 @pytest.mark.parametrize(
     ("kind", "value", "message"),
     [
-        (Iterable[int], iter([1]), "list_iterator is not JSON"),
+        (Iterable[int], iter([1]), "list_iterator cannot be stored"),
+        (Iterable[str], {"a": 1}.keys(), "dict_keys cannot be stored"),
         (Iterable[str], {"a": 1}, "must be a list, not an object"),
         (Sequence[Path], ["a"], "$.field[0]: must be of type Path, not str"),
         (Sequence[tuple[int]], [[1]], "$.field[0]: must be of type tuple[int], not list"),
         (Mapping[str, str], FirstValues(a=["b", "c"]), "$.field.a: must be of type str, not list"),
-        (Path | UUID, FIVE, "could be Path or UUID once it is stored"),
-        (Size | Spot, Size(1), "could be Size or Spot once it is stored"),
-        (str | Path, Path("a"), "comes back as str"),
         (date | list[date], 1, "is not a valid date or list"),
     ],
 )
@@ -171,15 +174,20 @@ class Admin(User):
     rights: str = "all"
 
 
-def test_a_subclass_is_refused_even_if_it_equals_what_would_come_back():
+def test_a_subclass_is_kept_even_if_it_equals_its_base():
     """S2.2: the handler would get a `User` without rights."""
-    assert refused(task_with(User)(Admin("a"))) == "$.field: must be of type User, not its subclass Admin"
+    user = Admin("a", Admin("b", rights="some"))
+
+    assert repr(arrived(User, user)) == repr(user)
 
 
-def test_a_result_keeps_the_fields_of_a_subclass_in_a_union_or_tree():
-    """S5.1: it need not come back as an instance."""
-    assert '"z":0' in encode_result(make_converter(), task_with(Point | str)(Point3(1)))
-    assert '"rights":"all"' in encode_result(make_converter(), User("a", Admin("b")))
+def test_a_subclass_that_another_process_could_not_find_is_refused():
+    """S2.2."""
+
+    class Guest(User):
+        pass
+
+    assert "at the top level of a module" in refused(task_with(User)(Guest("a")))
 
 
 @pytest.mark.parametrize("kind", [list[str] | tuple[str, ...], str | list[str] | set[str]], ids=str)
@@ -190,9 +198,9 @@ def test_the_converter_of_a_field_chooses_between_members_that_are_stored_alike(
     assert round_trip(task(["a"])).field == ["a"]
 
 
-def test_a_payload_with_the_fields_of_two_classes_is_read_as_the_one_declared_first():
-    """S1.11: as in cattrs; the names of the classes do not decide."""
+def test_a_payload_with_the_fields_of_two_classes_is_refused():
+    """S1.11: either class would drop one. The error is that of the class declared first."""
     text = '{"field":{"radius":1,"side":2}}'
 
-    assert codec_of(task_with(Square | Circle)).decode(text).field == Square(2)
-    assert codec_of(task_with(Circle | Square)).decode(text).field == Circle(1)
+    assert undecodable(task_with(Square | Circle), text).startswith("$.field.radius: is stored, but Square")
+    assert undecodable(task_with(Circle | Square), text).startswith("$.field.side: is stored, but Circle")

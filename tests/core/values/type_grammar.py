@@ -14,7 +14,6 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from http import HTTPMethod, HTTPStatus
 from pathlib import Path
-from types import MappingProxyType
 from uuid import UUID
 import attrs, typing_extensions
 T = TypeVar("T")
@@ -23,14 +22,14 @@ Color = enum.Enum("Color", {"RED": "red", "BLUE": "blue"})
 
 
 class Value(NamedTuple):
-    """The source of what is enqueued and of what the handler gets, and the JSON between them."""
+    """The source of a value, its JSON without tags, and whether a part of it may need a tag."""
 
-    given: str
-    back: str
+    source: str
     stored: Any
+    may_have_tags: bool = False
 
     def within(self, source, stored):
-        return Value(source.replace("@", self.given), source.replace("@", self.back), stored)
+        return Value(source.replace("@", self.source), stored, self.may_have_tags)
 
 
 class Kind(NamedTuple):
@@ -41,45 +40,41 @@ class Kind(NamedTuple):
     value: Callable[[], Value]
 
 
-def same(source, stored):
-    return Value(source, source, stored)
-
-
-DAY = same("date(2030, 1, 2)", "2030-01-02")
-INSTANT = same("datetime(2030, 1, 2, 3, 4, 5, 6, UTC)", "2030-01-02T03:04:05.000006+00:00")
-ID = same("UUID(int=0)", "00000000-0000-0000-0000-000000000000")
+DAY = Value("date(2030, 1, 2)", "2030-01-02")
+INSTANT = Value("datetime(2030, 1, 2, 3, 4, 5, 6, UTC)", "2030-01-02T03:04:05.000006+00:00")
+ID = Value("UUID(int=0)", "00000000-0000-0000-0000-000000000000")
 HASHABLE = {
     "date": [DAY],
-    "str": [same("'é'", "é"), same("''", ""), Value("HTTPMethod.GET", "'GET'", "GET")],
-    "int": [same("0", 0), same("2**70", 2**70), Value("HTTPStatus.OK", "200", 200)],
-    "float": [same("0.5", 0.5), Value("3", "3.0", 3)],
-    "bool": [same("True", True)],
-    "bytes": [same("b'a'", "YQ==")],
+    "str": [Value("'é'", "é"), Value("''", ""), Value("HTTPMethod.GET", "GET", True)],
+    "int": [Value("0", 0), Value("2**70", 2**70), Value("HTTPStatus.OK", 200, True)],
+    "float": [Value("0.5", 0.5), Value("3", 3)],
+    "bool": [Value("True", True)],
+    "bytes": [Value("b'a'", "YQ==")],
     "datetime": [INSTANT],
-    "time": [same("time(1, 2)", "01:02:00")],
-    "timedelta": [same("timedelta(seconds=1)", 10**6)],
+    "time": [Value("time(1, 2)", "01:02:00")],
+    "timedelta": [Value("timedelta(seconds=1)", 10**6)],
     "UUID": [ID],
-    "Decimal": [same("Decimal('1.50')", "1.50")],
-    "Path": [same("Path('a')", "a")],
-    "Color": [same("Color.RED", "red")],
-    "LiteralString": [same("'a'", "a")],
-    "Literal['a', 1, Color.BLUE]": [same("'a'", "a"), same("1", 1), same("Color.BLUE", "blue")],
+    "Decimal": [Value("Decimal('1.50')", "1.50")],
+    "Path": [Value("Path('a')", "a")],
+    "Color": [Value("Color.RED", "red")],
+    "LiteralString": [Value("'a'", "a")],
+    "Literal['a', 1, Color.BLUE]": [Value("'a'", "a"), Value("1", 1), Value("Color.BLUE", "blue")],
     "tuple[int, date]": [DAY.within("(1, @)", [1, DAY.stored])],
     "date | datetime | UUID": [DAY, INSTANT, ID],
 }
 LEAVES = HASHABLE | {
-    "Any": [same(repr(each), each) for each in (None, True, 1, 0.5, "a", [1], {"a": []})],
-    "Counter[str]": [same("Counter('aa')", {"a": 2})],
-    "Sequence[int]": [Value("range(2)", "(0, 1)", [0, 1])],
+    "Any": [Value(repr(each), each) for each in (None, True, 1, 0.5, "a", [1], {"a": []})],
+    "Counter[str]": [Value("Counter('aa')", {"a": 2})],
+    "Sequence[int]": [Value("range(2)", [0, 1], True)],
     "list[date] | list[UUID]": [each.within("[@]", [each.stored]) for each in (DAY, ID)],
 }
-# For each annotation, the classes that are given; the first is what comes back.
+# For each annotation, the classes that are given; only the first needs no tag.
 ARRAYS = {
-    "abc.Sequence[@]": "tuple list deque",
-    "Sequence[@]": "tuple list",
+    "abc.Sequence[@]": "list tuple deque",
+    "Sequence[@]": "list tuple",
     "abc.MutableSequence[@]": "list deque",
-    "abc.Collection[@]": "tuple list",
-    "abc.Iterable[@]": "tuple list",
+    "abc.Collection[@]": "list tuple",
+    "abc.Iterable[@]": "list tuple",
     "list[@]": "list",
     "List[@]": "list",
     "tuple[@, ...]": "tuple",
@@ -90,11 +85,11 @@ SETS = {
     "frozenset[@]": "frozenset",
     "abc.Set[@]": "frozenset set",
     "abc.MutableSet[@]": "set",
-    "abc.Collection[@]": "tuple set",
+    "abc.Collection[@]": "list set",
 }
 MAPPINGS = {
     "dict": "dict OrderedDict",
-    "abc.Mapping": "dict MappingProxyType",
+    "abc.Mapping": "dict frozendict",
     "MutableMapping": "dict ChainMap",
     "OrderedDict": "OrderedDict",
     "ChainMap": "ChainMap",
@@ -141,10 +136,11 @@ class Module:
 
         def value():
             items = [inner.value() for _ in range(self.pick(lengths))]
+            given = self.pick(classes)
             return Value(
-                f"{self.pick(classes)}([{', '.join(each.given for each in items)}])",
-                f"{classes[0]}([{', '.join(each.back for each in items)}])",
+                f"{given}([{', '.join(each.source for each in items)}])",
                 [each.stored for each in items],
+                given != classes[0] or any(each.may_have_tags for each in items),
             )
 
         return Kind(hint.replace("@", inner.hint), {list}, value)
@@ -154,11 +150,11 @@ class Module:
         classes = MAPPINGS[hint].split()
 
         def value():
-            key, item = keys.value(), inner.value()
+            given, key, item = self.pick(classes), keys.value(), inner.value()
             return Value(
-                f"{self.pick(classes)}({{{key.given}: {item.given}}})",
-                f"{classes[0]}({{{key.back}: {item.back}}})",
+                f"{given}({{{key.source}: {item.source}}})",
                 {key.stored if isinstance(key.stored, str) else text_of(key.stored): item.stored},
+                given != classes[0] or key.may_have_tags or item.may_have_tags,
             )
 
         return Kind(f"{hint}[{keys.hint}, {inner.hint}]", {dict}, value)
@@ -194,7 +190,7 @@ class Module:
         return one if one.forms & other.forms else self.either(one, other)
 
     def optional(self, depth):
-        return self.either(self.kind(depth), Kind("None", {type(None)}, lambda: same("None", None)))
+        return self.either(self.kind(depth), Kind("None", {type(None)}, lambda: Value("None", None)))
 
     def either(self, one, other):
         hint = self.pick([f"{one.hint} | {other.hint}", f"Union[{other.hint}, {one.hint}]"])
@@ -265,8 +261,12 @@ def text_of(stored):
 
 @st.composite
 def modules(draw):
-    """The source of a module with a task `given`, its stored `text`, and the task that comes `back`."""
+    """The source of a module with a task `given`, its stored `text` without tags, and `may_have_tags`."""
     module = Module(draw)
     value = module.record(module.pick([1, 2, 3, 4]), DECORATORS).value()
-    results = f"given = {value.given}", f"back = {value.back}", f"text = {text_of(value.stored)!r}"
+    results = (
+        f"given = {value.source}",
+        f"text = {text_of(value.stored)!r}",
+        f"may_have_tags = {value.may_have_tags}",
+    )
     return "\n".join([*module.lines, *results])

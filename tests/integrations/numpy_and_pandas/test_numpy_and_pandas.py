@@ -1,4 +1,4 @@
-"""Arrays and data frames with the application's hooks, and numpy's scalars without any."""
+"""Arrays and data frames with the application's hooks, and numpy's scalars."""
 
 from dataclasses import dataclass
 
@@ -40,7 +40,7 @@ def total(numbers: list[int]) -> int:
 async def result_of():
     converter = make_converter()
     converter.register_unstructure_hook(np.ndarray, np.ndarray.tolist)
-    converter.register_structure_hook(np.ndarray, lambda values, _: np.array(values))
+    converter.register_structure_hook(np.ndarray, lambda values, _: np.array(values, dtype=np.int64))
     converter.register_unstructure_hook(pd.DataFrame, lambda frame: frame.to_dict("list"))
     converter.register_structure_hook(pd.DataFrame, lambda columns, _: pd.DataFrame(columns))
     functions = [double, tabulate, describe, total]
@@ -53,7 +53,7 @@ async def result_of():
 
 
 @pytest.mark.parametrize("length", [0, 1, 3])
-async def test_arrays_and_data_frames_come_back(result_of, length):
+async def test_arrays_and_data_frames_come_back_through_hooks(result_of, length):
     """S2.2: the columns keep their order."""
     frame = pd.DataFrame({"z": range(length), "a": range(length)})
     samples = [Sample(np.arange(length), frame)]
@@ -67,12 +67,17 @@ async def test_arrays_and_data_frames_come_back(result_of, length):
     ]
 
 
-async def test_scalars_arrive_as_those_of_python(result_of):
+async def test_scalars_pass_for_those_of_python_and_keep_their_class(result_of):
     """S2.2."""
     call = describe.bind(np.int64(3), np.float32(0.5), {np.uint8(1): np.True_}, np.int32(4))
 
-    assert await result_of(call) == ["3", "0.5", "{1: True}", "4"]
-    assert await result_of(total.bind(list(np.arange(4)))) == 6
+    assert await result_of(call) == [
+        "np.int64(3)",
+        "np.float32(0.5)",
+        "{np.uint8(1): np.True_}",
+        "np.int32(4)",
+    ]
+    assert repr(await result_of(total.bind(list(np.arange(4))))) == "np.int64(6)"
 
 
 @pytest.mark.parametrize("value", [np.float64(1.5), np.True_, np.timedelta64(5, "ns")], ids=repr)

@@ -2,11 +2,10 @@
 
 import traceback
 from dataclasses import dataclass
-from datetime import date, datetime
+from datetime import date, datetime, timedelta
 from typing import Any, Literal
 
 import numpy as np
-import numpy.typing as npt
 import pandas as pd
 import pydantic
 import pytest
@@ -45,52 +44,45 @@ async def result_of(function, *arguments):
 
 
 @pytest.mark.parametrize(
-    ("annotation", "value", "expected"),
+    ("annotation", "value"),
     [
-        (Any, SUMS, "{'n': 3, 'x': [nan, 1.5], 'gaps': True}"),
-        (dict, SUMS, "{'n': 3, 'x': [nan, 1.5], 'gaps': True}"),
-        (Literal[3], SUMS["n"], "3"),
-        (float | None, np.float64("inf"), "inf"),
-        (Row, Row(**ROW), "Row(n=1, x=1.5, at=datetime.datetime(2024, 1, 2, 3, 4))"),
-        (pd.Timestamp, ROW["at"], "Timestamp('2024-01-02 03:04:00')"),
-        (dict[datetime, float], {ROW["at"]: np.nan}, "{datetime.datetime(2024, 1, 2, 3, 4): nan}"),
-        (
-            Model,
-            Model(x=EMPTY_ROW["x"], at="2024-01-02T03:04"),
-            "Model(x=nan, at=datetime.datetime(2024, 1, 2, 3, 4), limit=nan)",
-        ),
+        (Any, SUMS),
+        (dict, SUMS),
+        (Any, [np.float16(0.1), np.uint64(2**64 - 1), np.int8(-1), np.str_("a"), np.bytes_(b"a")]),
+        (Literal[3], SUMS["n"]),
+        (float | None, np.float64("inf")),
+        (np.float32, np.float32(0.1)),
+        (Row, Row(**ROW)),
+        (dict[str, Any], ROW),
+        (pd.Timestamp, ROW["at"]),
+        (date, ROW["at"]),
+        (datetime, pd.Timestamp("2030-10-27 02:30+02:00").tz_convert("Europe/Berlin")),
+        (pd.Timestamp, pd.Timestamp("2030-10-27 02:30+01:00").tz_convert("Europe/Berlin")),
+        (timedelta, pd.Timedelta(seconds=5)),
+        (dict[datetime, float], {ROW["at"]: np.nan}),
+        (Model, Model(x=EMPTY_ROW["x"], at="2024-01-02T03:04")),
     ],
 )
-async def test_it_arrives_as_a_value_of_python(annotation, value, expected, caplog):
+async def test_it_arrives_as_it_was_passed(annotation, value):
     """S2.2."""
-    assert repr(await result_of(echo_of(annotation), value)) == expected
-    assert not caplog.text
+    assert repr(await result_of(echo_of(annotation), value)) == repr(value)
 
 
-async def test_a_result_without_an_annotation_may_have_scalars_of_numpy(caplog):
+async def test_a_result_without_an_annotation_may_have_scalars_and_timestamps():
     """S5.1."""
-    assert repr(await result_of(task(lambda: SUMS, type="sums"))) == "{'n': 3, 'x': [nan, 1.5], 'gaps': True}"
-    assert not caplog.text
-
-
-async def test_rows_without_an_annotation_are_advised_one_that_keeps_their_times(caplog):
-    """S22.13: ``dict[str, str | datetime]`` would be refused."""
-    await result_of(task(lambda: [ROW | {"name": "a"}], type="rows"))
-
-    assert "annotate the function with -> list[YourTypedDict]" in caplog.text
+    assert repr(await result_of(task(lambda: [SUMS, ROW], type="sums"))) == repr([SUMS, ROW])
 
 
 @pytest.mark.parametrize(
     ("annotation", "value", "way_out"),
     [
-        (dict[str, Any], ROW, r"\$\.value\.at: .*Timestamp.* a dataclass or a TypedDict"),
         (Row, Row(**EMPTY_ROW), r"\$\.value\.at: .*NaT.* use None"),
         (date, pd.NaT, "use None"),
         (int | None, pd.NA, "use None"),
         (str | None, np.nan, "not NaN; use None"),
-        (date, ROW["at"], r"use \.date\(\)"),
+        (Any, np.datetime64("2030-01-01"), "convert it to a datetime"),
         (datetime, ROW["at"] + pd.Timedelta(1), r'use \.round\("us"\)'),
-        (list[int], TABLE["n"].unique(), r"return the Path, or use \.tolist\(\)"),
+        (list[int], TABLE["n"].unique(), r"not ndarray; .*\.tolist\(\)"),
         (Any, [TABLE["n"]], r"return the Path, or use \.tolist\(\)"),
         (Any, TABLE, "Parquet, and return the Path"),
     ],
@@ -101,7 +93,7 @@ async def test_it_is_refused_with_the_way_out(annotation, value, way_out):
         await result_of(echo_of(annotation), value)
 
 
-@pytest.mark.parametrize("annotation", [np.ndarray, list[npt.NDArray[np.float64]], pd.DataFrame | None])
+@pytest.mark.parametrize("annotation", [list[pd.Series], pd.DataFrame | None])
 def test_the_refusal_of_an_annotation_fits_one_screen_and_names_a_file_first(annotation):
     """S2.2."""
     with pytest.raises(TypeError, match=r"write it to a file.* return the Path.*register hooks") as caught:

@@ -5,16 +5,16 @@ import subprocess
 import sys
 
 import pytest
-from pydantic import BaseModel, computed_field
+from pydantic import BaseModel
 
-from durable_queue import DurableQueue, MemoryQueueStorage, task
+from durable_queue import DurableQueue, MemoryQueueStorage, PayloadError, task
 from tests.architecture.sources import ROOT
 from tests.helpers.payload_samples import SECRET
 from tests.integrations.pydantic.samples import LOGIN, PAGE, PAGE_TEXT, Page
 
 
 async def test_a_model_is_a_task_a_step_and_a_result():
-    """S1.1, S5.1, S22.12: the handler gets an equal model, and results come back as JSON."""
+    """S1.1, S5.1, S22.12: the handler gets an equal model, and a result without an annotation keeps its classes."""
 
     async def handle(task, context):
         return [task == PAGE, task, await context.step("login", lambda: LOGIN)]
@@ -22,9 +22,14 @@ async def test_a_model_is_a_task_a_step_and_a_result():
     queue = DurableQueue(MemoryQueueStorage())
     queue.register(Page, handle)
     async with queue:
-        result = await queue.result(await queue.enqueue(PAGE))
+        record = await queue.wait(await queue.enqueue(PAGE))
 
-    assert result == [True, json.loads(PAGE_TEXT), {"note": "kept", "password": SECRET, "user_name": "ann"}]
+        assert await queue.result(record.id) == [True, PAGE, LOGIN]
+    assert record.result == [
+        True,
+        json.loads(PAGE_TEXT),
+        {"note": "kept", "password": SECRET, "user_name": "ann"},
+    ]
 
 
 async def test_models_pass_between_functions():
@@ -61,46 +66,25 @@ with queue:
 def test_the_queue_never_imports_pydantic_first():
     printed = subprocess.check_output([sys.executable, "-c", WITHOUT_MODELS], cwd=ROOT, text=True)
 
-    assert printed.strip() == "{'size': 1} []"
+    assert printed.strip() == "Job(size=1) []"
 
 
-@pytest.mark.parametrize(
-    ("key", "extra", "warnings"),
-    [("role", None, 1), ("role", "ignore", 0), ("role", "allow", 0), ("title", None, 0)],
-)
-async def test_a_model_that_drops_a_key_warns_unless_it_is_told_to(caplog, key, extra, warnings):
+async def test_a_dict_becomes_a_model_only_with_as_type():
+    """S22.9, S22.12: an output is never converted."""
 
-    class User(BaseModel, extra=extra):
+    class User(BaseModel):
         name: str
-
-        @computed_field
-        def title(self) -> str:
-            return self.name.title()
 
     @task
     def load() -> dict[str, str]:
-        return {"name": "ann", key: "Ann"}
+        return {"name": "ann", "role": "admin"}
 
     @task
     def greet(user: User) -> str:
         return user.name
 
     async with DurableQueue(MemoryQueueStorage(), tasks=[load, greet]) as queue:
-        assert await queue.result(await queue.enqueue(greet.bind(load.bind().output))) == "ann"
+        with pytest.raises(PayloadError, match=r"\$\.user: .*An output is not converted"):
+            await queue.enqueue(greet.bind(load.bind().output))
 
-    assert caplog.text.count("loses a field") == warnings
-
-
-async def test_a_model_that_ignores_extra_keys_still_warns_of_a_rename(caplog):
-
-    class Item(BaseModel, extra="ignore"):
-        count: int = 1
-
-    @task
-    def load() -> dict[str, int]:
-        return {"qty": 5}
-
-    async with DurableQueue(MemoryQueueStorage(), tasks=[load]) as queue:
-        assert await queue.result(await queue.enqueue(load.bind()), as_type=Item) == Item()
-
-    assert "renamed to 'count'" in caplog.text
+        assert await queue.result(await queue.enqueue(load.bind()), as_type=User) == User(name="ann")

@@ -2,11 +2,12 @@
 
 import dataclasses
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from decimal import Decimal
 from ipaddress import IPv4Address
 from typing import Annotated
+from zoneinfo import ZoneInfo
 
 import cattrs
 import pydantic
@@ -14,8 +15,20 @@ import pytest
 from cattrs.gen import override
 from pydantic import AnyUrl, BaseModel, Field, HttpUrl, PositiveInt, Secret, SecretBytes, SecretStr
 
+from durable_queue._core.util import json_text
+from durable_queue._core.values.codec import decode_result
 from durable_queue.serialization import encode_result, make_converter
-from tests.helpers.payload_samples import NAIVE, NOON, SECRET, Color, Point, codec_of, refusal, undecodable
+from tests.helpers.payload_samples import (
+    NAIVE,
+    NOON,
+    SECRET,
+    Color,
+    Point,
+    arrived,
+    codec_of,
+    refusal,
+    undecodable,
+)
 from tests.integrations.pydantic.samples import (
     LOGIN,
     PAGE,
@@ -63,7 +76,7 @@ FORMS = [
             price=Decimal("1.50"),
             names=set("cab"),
             color=Color.RED,
-            row=(0.5,),
+            row=[0.5],
         ),
         f'{{"at":{NOON_TEXT},"blob":"/w==","color":"red","names":["a","b","c"],"price":"1.50","row":[0.5],"wait":1000000}}',
     ),
@@ -94,7 +107,6 @@ FORMS = [
     (AnyUrl, AnyUrl("s3://a/b"), '"s3://a/b"'),
     (SecretStr, SecretStr("a"), '"a"'),
     (SecretBytes, SecretBytes(b"\xff"), '"/w=="'),
-    (Secret[Page], Secret(PAGE), PAGE_TEXT),
     (pydantic.AwareDatetime, NOON, NOON_TEXT),
     # Outside a model nothing checks a constraint, so an earlier release may have stored such a value.
     (list[PositiveInt | None], [0, None], "[0,null]"),
@@ -107,22 +119,44 @@ FORMS = [
 def test_a_value_has_one_form_as_a_field_and_as_a_result(hint, value, text):
     """S1.11, S2.2, S5.1: by field name, with secrets and excluded fields, and it comes back equal."""
     kind = holder(hint)
-    codec = codec_of(kind)
+    codec, as_result = codec_of(kind), encode_result(make_converter(), value)
 
     assert codec.encode(kind(value)) == f'{{"x":{text}}}'
     assert codec.decode(f'{{"x":{text}}}') == kind(value)
-    assert encode_result(make_converter(), value) == text
+    assert json_text.plain_text(as_result) == text
+    assert decode_result(make_converter(), as_result) == value
 
 
-def test_a_list_in_a_model_may_come_back_as_a_tuple():
-    """S2.2: as in any class, if its annotation admits both."""
-    kind = holder(Box[Strict.model_fields["row"].annotation])
+def test_a_secret_that_holds_a_model_has_to_be_declared():
+    """S2.2."""
+    kind = holder(Secret[Page])
 
-    assert codec_of(kind).encode(kind(Box(item=[0.5]))) == '{"x":{"item":[0.5]}}'
+    assert codec_of(kind).encode(kind(Secret(PAGE))) == f'{{"x":{PAGE_TEXT}}}'
+    assert refusal(encode_result, make_converter(), Secret(PAGE)).reason.endswith("declare its type")
 
 
 class Kitten(Cat):
     pass
+
+
+@pytest.mark.parametrize(
+    ("hint", "value"),
+    [
+        (Box[Sequence[float]], Box[Sequence[float]](item=[0.5])),
+        (Box[Sequence[float]], Box[Sequence[float]](item=(0.5,))),
+        (Private, Private(anything=NAIVE)),
+        (Private, Private(anything=PAGE)),
+        (Open, Open(at=NOON)),
+        (Cat, Kitten()),
+        (Cat | Kitten, Cat()),
+        (Cat | Kitten, Kitten()),
+        (pydantic.AwareDatetime, NOON.astimezone(ZoneInfo("Europe/Berlin"))),
+    ],
+    ids=repr,
+)
+def test_a_value_keeps_what_its_annotation_does_not_say(hint, value):
+    """S2.2."""
+    assert repr(arrived(hint, value)) == repr(value)
 
 
 class Masked(BaseModel):
@@ -144,17 +178,10 @@ def with_private_value():
     [
         (
             Private,
-            Private(anything=NAIVE),
-            "$.x.anything: a value of type datetime is not JSON",
-        ),
-        (Private, Private(anything=PAGE), "$.x.anything: a value of type Page is not JSON"),
-        (
-            Private,
             with_private_value(),
             "$.x: has a private attribute that does not come back equal; make it a field",
         ),
         (Doubled, Doubled(number=1), "$.x.number: does not come back equal"),
-        (Open, Open(at=NOON), "$.x.at: comes back as str instead of datetime"),
         (
             Page,
             PAGE.model_copy(update={"words": -1}),
@@ -166,8 +193,6 @@ def with_private_value():
             "$: pydantic cannot write Hooked.callback; register hooks for its type on the converter",
         ),
         (Page, LOGIN, "$.x: must be of type Page, not Login"),
-        (Cat, Kitten(), "$.x: must be of type Cat, not its subclass Kitten"),
-        (Cat | Kitten, Cat(), "$.x: could be Cat or Kitten once it is stored; declare only one"),
         (HttpUrl, str(URL), "$.x: must be of type HttpUrl, not str"),
         (SecretStr, SECRET, "$.x: must be of type SecretStr, not str"),
     ],
@@ -185,7 +210,7 @@ def test_a_result_is_refused_if_pydantic_masks_a_part():
     """S5.1: asterisks are never stored in place of a secret."""
     error = refusal(encode_result, make_converter(), Masked(keys={"192.0.2.1": SECRET}))
 
-    assert str(error) == "$: Masked.keys does not come back equal from pydantic's JSON"
+    assert str(error) == "$.keys.*: does not come back equal"
 
 
 class Picky(BaseModel):
@@ -213,23 +238,24 @@ def test_decoding_is_strict_and_validates(kind, stored, message):
     assert undecodable(kind, json.dumps(stored)) == message
 
 
-def test_a_model_can_change_while_its_tasks_are_stored():
-    """S1.11: a key that is no longer a field is ignored, even if the model forbids extras."""
-    assert codec_of(Login).decode('{"gone":1,"password":"a","user_name":"b"}') == Login(
-        user="b", password="a"
-    )
+def test_a_stored_field_that_a_model_has_lost_is_refused_unless_it_takes_extras():
+    """S1.11: also if the model would ignore it."""
+    assert undecodable(Cat, '{"gone":1}').startswith("$.gone: is stored, but Cat has no such field")
+    assert codec_of(Open).decode('{"gone":1}') == Open(gone=1)
 
 
 @pytest.mark.parametrize("make", [make_converter, cattrs.Converter])
 def test_the_hooks_of_the_application_win(make):
-    """S1.11: programs have stored models with hooks of their own."""
+    """S1.11: programs have stored models with hooks of their own, which must not lose the unset fields."""
     converter = make()
     converter.register_unstructure_hook(BaseModel, lambda model: {"text": model.model_dump_json()})
     converter.register_structure_hook(BaseModel, lambda data, kind: kind.model_validate_json(data["text"]))
+    cat = Cat(kind="cat")
     kind, text = holder(Cat), json.dumps({"text": '{"kind":"cat"}'}, separators=(",", ":"))
 
-    assert codec_of(kind, converter).encode(kind(Cat())) == f'{{"x":{text}}}'
-    assert codec_of(Cat, converter).encode(Cat()) == encode_result(converter, Cat()) == text
+    assert codec_of(kind, converter).encode(kind(cat)) == f'{{"x":{text}}}'
+    assert codec_of(Cat, converter).encode(cat) == json_text.plain_text(encode_result(converter, cat)) == text
+    assert "has unset fields" in refusal(codec_of(Cat, converter).encode, Cat()).reason
 
 
 def test_hooks_may_store_the_models_of_a_union_as_text():
@@ -239,7 +265,7 @@ def test_hooks_may_store_the_models_of_a_union_as_text():
     converter.register_structure_hook(BaseModel, lambda text, kind: kind.model_validate_json(text))
     kind = holder(Cat | Dog)
 
-    assert codec_of(kind, converter).encode(kind(Dog())) == r'{"x":"{\"kind\":\"dog\"}"}'
+    assert codec_of(kind, converter).encode(kind(Dog(kind="dog"))) == r'{"x":"{\"kind\":\"dog\"}"}'
 
 
 @pytest.mark.parametrize("number", [int, Annotated[int, override(rename="n")]])

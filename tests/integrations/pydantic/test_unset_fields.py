@@ -3,7 +3,7 @@
 import sqlite3
 from contextlib import closing
 from datetime import UTC, date, datetime, timedelta
-from typing import ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 from uuid import UUID, uuid4
 
 import pytest
@@ -18,7 +18,15 @@ from pydantic import (
     model_validator,
 )
 
-from durable_queue import DurableQueue, FakeQueueClock, MemoryQueueStorage, TaskContext, task
+from durable_queue import (
+    DurableQueue,
+    FakeQueueClock,
+    MemoryQueueStorage,
+    PayloadError,
+    TaskContext,
+    TaskFailedError,
+    task,
+)
 from durable_queue.testing import MemoryEffects, advance, run_until_idle
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.encryption.support import SECRET, both, new, old
@@ -116,14 +124,15 @@ async def test_a_task_class_remembers_and_its_payload_has_every_field(queue):
     assert record.result == [str(request.id), {"patches": {"a": [{"name": "Ada"}]}}]
 
 
+class Dated(Patch):
+    day: date | None = None
+
+    @task
+    async def later(self) -> Patch: ...
+
+
 async def test_a_subclass_remembers_when_it_is_passed_on(queue):
     """S22.12, S22.15, S22.16: a model may have task methods too."""
-
-    class Dated(Patch):
-        day: date | None = None
-
-        @task
-        async def later(self) -> Patch: ...
 
     @task
     async def dated() -> Dated:
@@ -178,44 +187,88 @@ async def test_the_facts_are_encrypted_and_follow_a_schedule_through_a_rotation(
         assert SECRET not in "".join(database.iterdump())
 
 
-@pytest.mark.parametrize(
-    ("migrate", "expected", "warnings"),
-    [
-        (lambda payload, _: payload, {"name": "Ada"}, 0),
-        (
-            lambda payload, _: {"patch": payload["patch"] | {"email": "new"}},
-            {"name": "Ada", "email": "new"},
-            0,
-        ),
-        (lambda payload, _: {"changes": payload["patch"]}, {"name": "Ada", "email": None}, 1),
-    ],
-    ids=["unchanged", "a field is given a value", "moved"],
-)
-async def test_unset_fields_outlast_migrate_or_the_log_warns(caplog, migrate, expected, warnings):
-    """S16.2, S22.12."""
+async def after_migration(migrate):
+    """Return the fields that are set in the argument of `update`, once a later version has migrated it."""
 
-    @task(type="update", version=2, migrate=migrate)
+    @task(type="update", version=2, migrate=lambda payload, _: migrate(payload["patch"]))
     async def newer(patch: Patch | None = None, changes: Patch | None = None) -> dict[str, str | None]:
         return set_fields(patch or changes)
 
     storage = MemoryQueueStorage()
     task_id = await DurableQueue(storage, tasks=[update]).enqueue(update.bind(Patch(name="Ada")))
     async with DurableQueue(storage, tasks=[newer]) as queue:
-        assert await queue.result(task_id) == expected
-    assert caplog.text.count("migrate of 'update' has moved") == warnings
+        return await queue.result(task_id)
 
 
-async def test_a_marker_does_not_remember_and_says_so(caplog):
+@pytest.mark.parametrize(
+    ("migrate", "expected"),
+    [
+        (lambda patch: {"patch": patch}, {"name": "Ada"}),
+        (lambda patch: {"patch": patch | {"email": "new"}}, {"name": "Ada", "email": "new"}),
+        (lambda patch: {"changes": patch}, {"name": "Ada"}),
+        (lambda patch: {"changes": Patch(email=patch["name"])}, {"email": "Ada"}),
+    ],
+    ids=["unchanged", "a field is given a value", "moved", "a new model"],
+)
+async def test_unset_fields_outlast_migrate(migrate, expected):
+    """S16.2, S22.12."""
+    assert await after_migration(migrate) == expected
+
+
+async def test_migrate_may_not_copy_a_model_with_unset_fields_to_another_place():
+    """S16.2, S22.12: the task would set the email to None."""
+    with pytest.raises(TaskFailedError, match="would lose its class or its unset fields; move the same dict"):
+        await after_migration(lambda patch: {"changes": dict(patch)})
+
+
+@pytest.mark.parametrize("way", ["step", "marker", "marker of a step"])
+async def test_a_step_and_a_marker_remember_in_a_later_attempt(way):
     """S22.12."""
-    storage = MemoryQueueStorage()
+    storage, names = MemoryQueueStorage(), iter(["Ada", "a second call"])
+    effects = MemoryEffects(storage)
 
-    @task
-    async def mark() -> Patch:
-        return MemoryEffects(storage).done(TaskContext.current(), Patch(name="Ada"))
+    def load():
+        patch = Patch(name=next(names))
+        return patch if way == "step" else effects.done(TaskContext.current(), patch)
 
-    async with DurableQueue(storage, tasks=[mark]) as queue:
-        await queue.result(await queue.enqueue(mark.bind()))
-    assert "an effect marker of 'mark' does not keep which fields" in caplog.text
+    @task(retries=1, retry_delay=0)
+    async def interrupted() -> Patch:
+        context = TaskContext.current()
+        patch = load() if way == "marker" else await context.step("load", load)
+        if context.attempt == 1:
+            raise ConnectionError
+        return patch
+
+    async with DurableQueue(storage, tasks=[interrupted]) as queue:
+        assert set_fields(await queue.result(await queue.enqueue(interrupted.bind()))) == {"name": "Ada"}
+
+
+PATCHES = {"none": Patch(), "one": Patch(email=None), "all": Patch(name=None, email=None)}
+
+
+@pytest.mark.parametrize("second", PATCHES)
+@pytest.mark.parametrize("first", PATCHES)
+async def test_a_call_that_sets_other_fields_replaces_the_cancelled_one_with_its_key(first, second):
+    """S2.3, S22.12: the two have the same text, but only a field that is set is written."""
+    queue = DurableQueue(MemoryQueueStorage(), tasks=[update])
+    await queue.cancel(await queue.enqueue(update.bind(PATCHES[first]), key="ada"))
+    task_id = await queue.enqueue(update.bind(PATCHES[second]), key="ada")
+    async with queue:
+        record = await queue.wait(task_id)
+
+    assert record.result == (None if first == second else set_fields(PATCHES[second]))
+
+
+async def test_the_cache_tells_calls_apart_that_set_other_fields():
+    """S22.12."""
+
+    @task(cache="arguments")
+    async def cached(patch: Patch) -> dict[str, str | None]:
+        return set_fields(patch)
+
+    async with DurableQueue(MemoryQueueStorage(), tasks=[cached]) as queue:
+        for patch in PATCHES.values():
+            assert await queue.result(await queue.enqueue(cached.bind(patch))) == set_fields(patch)
 
 
 class Key(BaseModel, frozen=True):
@@ -252,31 +305,38 @@ class Number(Key, frozen=True):
         return {"size": data} if isinstance(data, int) else data
 
 
-@pytest.mark.parametrize(
-    ("declared", "make_value", "said"),
-    [
-        (dict[Key, int], lambda **fields: {Key(**fields): 1}, "Key is stored without its unset fields"),
-        (
-            Packed,
-            lambda **fields: Packed(key=Key(**fields)),
-            "Key is stored without its unset fields",
-        ),
-        (Number, Number, "Number is stored without its unset fields"),
-    ],
-)
-async def test_the_log_warns_where_unset_fields_cannot_be_kept(queue, caplog, declared, make_value, said):
+@pytest.mark.parametrize("declared", [dict[Key, int], Any], ids=str)
+async def test_a_key_of_a_dict_remembers(queue, declared):
     """S22.12."""
 
     @task
-    async def take(value: declared) -> None: ...
+    async def echo(value: declared) -> declared:
+        return value
 
-    queue.register(take)
-    await queue.enqueue(take.bind(make_value(size=0)))
-    assert caplog.messages == []
+    queue.register(echo)
+    for key in Key(), Key(size=0):
+        [again] = await queue.result(await queue.enqueue(echo.bind({key: 1})))
 
-    await queue.enqueue(take.bind(make_value()))
-    [warning] = caplog.messages
-    assert said in warning
+        assert (type(again), set_fields(again)) == (Key, set_fields(key))
+
+
+@pytest.mark.parametrize(
+    ("declared", "make_value", "path"),
+    [(Packed, lambda **fields: Packed(key=Key(**fields)), "$.value.key"), (Number, Number, "$.value")],
+)
+async def test_a_serializer_that_would_set_an_unset_field_is_refused(queue, declared, make_value, path):
+    """S22.12."""
+
+    @task
+    async def echo(value: declared) -> declared:
+        return value
+
+    queue.register(echo)
+    assert await queue.result(await queue.enqueue(echo.bind(make_value(size=0)))) == make_value(size=0)
+
+    with pytest.raises(PayloadError, match="has unset fields that would come back as set") as caught:
+        await queue.enqueue(echo.bind(make_value()))
+    assert caught.value.path == path
 
 
 class Reply(BaseModel, Generic[T]):
@@ -304,7 +364,7 @@ async def test_a_generic_model_that_was_received_can_be_passed_on(queue):
     assert await queue.result(await queue.enqueue(forward.bind(sign.bind().output))) == Signed[int](body=1)
 
 
-async def test_the_members_that_a_union_only_tries_give_no_warning(queue, caplog):
+async def test_a_union_tells_its_members_apart_although_no_field_is_required(queue):
 
     class ByName(BaseModel):
         name: str = ""
@@ -319,7 +379,6 @@ async def test_the_members_that_a_union_only_tries_give_no_warning(queue, caplog
     queue.register(find)
 
     assert await queue.result(await queue.enqueue(find.bind(ByEmail(email="a")))) == "a"
-    assert caplog.messages == []
 
 
 async def test_a_future_time_outside_a_model_may_be_past_when_its_task_runs(queue):
