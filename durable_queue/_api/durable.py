@@ -695,7 +695,7 @@ class DurableQueue(QueueBase):
 
         Raises:
             UnknownTaskTypeError: the function or class is not registered.
-            PayloadError: the arguments cannot be stored as JSON, or would not come back equal.
+            PayloadError: the arguments cannot be stored, or would not come back as they are.
             NotImplementedError: the task uses `Call.output_or` or has metadata, and the storage lacks that
                 `Capability`. `replace` needs `Capability.STEPS`, and `in_order` needs `Capability.IN_ORDER`,
                 and with True also `Capability.STRICT_ORDER`.
@@ -834,7 +834,7 @@ class DurableQueue(QueueBase):
         Raises:
             ImportError: `cron` needs a package that is not installed. The message says how to install it.
             UnknownTaskTypeError: the function or class of the task is not registered.
-            PayloadError: the arguments cannot be stored as JSON.
+            PayloadError: the arguments cannot be stored.
             TypeError: an argument has the wrong type.
             ValueError: an argument has an impossible value, or not exactly one of `every` and `cron` is given.
             QueueInUseError: another queue consumes the storage, and has not taken the request. A function that makes
@@ -1159,12 +1159,12 @@ class DurableQueue(QueueBase):
     async def result(self, task_id: str, *, as_type: Any = None, timeout: Duration | None = None) -> Any:
         """Wait until a task has completed, and return its result.
 
-        If the task's function is registered with this queue, the result has the function's return type. Otherwise the
-        result is a JSON value.
+        It is the value that the handler has returned. But if the task's function has a return annotation and is not
+        registered with this queue, you get the stored form of that value.
 
         Args:
             task_id: the id of the task.
-            as_type: another type to decode the result as, such as ``list[Page]``.
+            as_type: a type to convert the stored form to, such as ``list[Page]``.
             timeout: how long to wait at most. By default there is no limit.
 
         Raises:

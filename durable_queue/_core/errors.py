@@ -136,7 +136,7 @@ class DuplicateTaskTypeError(DurableQueueError, ValueError):
 
 
 class PayloadError(DurableQueueError, ValueError):
-    """Arguments or a result cannot be stored as JSON, would not come back equal, or cannot be decoded.
+    """Arguments or a result cannot be stored, would not come back as they are, or cannot be decoded.
 
     Attributes:
         path: where the value is, such as ``$.items[3].price``. The error never includes the value itself.

@@ -154,8 +154,10 @@ def _inputs_if_equal(draft: Draft, task: StoredTask) -> set[_Match] | None:
     """Return the matches of the inputs if the function and the other arguments are equal, and otherwise None."""
     wanted, names = _arguments(draft.record.payload_text, has_outputs=bool(draft.outputs))
     found, ids = _arguments(task.payload_text, has_outputs=task.takes_outputs)
-    # A storage may drop the facts, so a task without any says nothing about the unset fields of a model.
-    has_same_fields = task.payload_facts is None or _unset(draft.record) == _unset(task)
+    # A storage may drop both of these (C2.11). The task then says nothing about the unset fields of a model.
+    has_same_fields = (task.payload_facts, task.call_form) == (None, None) or _unset(draft.record) == _unset(
+        task
+    )
     is_equal = draft.record.type == task.type and wanted == found and has_same_fields
     return set(zip(names, ids, strict=True)) if is_equal and len(names) == len(ids) else None
 

@@ -36,6 +36,7 @@ from durable_queue._core.values.hooks import (
     as_built,
     size_of_all,
     size_with,
+    write_exactly,
 )
 from durable_queue._core.values.passage import reads_exactly
 lazy from durable_queue._core.model.earlier_values import in_utc
@@ -156,6 +157,9 @@ def in_order(elements: list[Any], rank: Callable[[Any], Any]) -> list[Any]:
 
 
 def _tuple_writer(kind: Any, hooks: list[Write]) -> Write:
+    if all(hook is identity for hook in hooks):
+        return Writer.of(partial(write_exactly, kind, list), lambda value: len(hooks) * (type(value) is kind))
+
     def write(value: Any) -> Any:
         if type(value) is not kind:
             return value

@@ -7,7 +7,7 @@ from typing import Any, ClassVar, Protocol
 import cattrs
 
 from durable_queue._core.errors import PayloadError
-from durable_queue._core.model.facts import EXACT, Facts, decoded, with_facts_inside
+from durable_queue._core.model.facts import EXACT, EXTRA_KEYS, Facts, decoded, has_fact, with_facts_inside
 from durable_queue._core.util import json_text
 from durable_queue._core.util.checks import DEFINE_TYPES, check_name
 from durable_queue._core.util.json_text import JsonText
@@ -100,11 +100,15 @@ class PayloadCodec[T]:
     def encode(self, task: T) -> JsonText:
         """Return the canonical JSON text of a task, after checking that each value in it comes back the same.
 
+        The text does not say which fields of a pydantic model were unset.
+
         Raises:
             TypeError: the task is not an instance of the class itself.
             PayloadError: a value cannot be stored or would come back changed; the message names its path.
         """
-        return self._codec.write(task)[0]
+        text, facts = self._codec.write(task)
+        # Without this fact, the keys would be refused like fields that the class has lost.
+        return (with_facts_inside(text, facts) or text) if has_fact(facts, EXTRA_KEYS) else text
 
     def decode(self, text: str) -> T:
         """Return a new task decoded from a payload.
@@ -113,7 +117,8 @@ class PayloadCodec[T]:
             PayloadError: the text is not a JSON object, has a field that the class lacks, or has a value of the wrong
                 type; the message has the path and the expected type, and never the value.
         """
-        return self._codec.read(json_text.decode(text), {EXACT: []})
+        data, facts = decoded(text)
+        return self._codec.read(data, facts | {EXACT: []})
 
 
 class ClassCodec[T]:

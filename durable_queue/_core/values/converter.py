@@ -42,6 +42,7 @@ from durable_queue._core.values.annotations import (
     is_literal,
     is_union,
     origin_of,
+    type_name,
     with_arguments_of,
 )
 from durable_queue._core.values.hooks import (
@@ -327,8 +328,8 @@ def _as_it_is(_: Any, __: Any) -> Write:
     return identity
 
 
-def _sentinel(kind: Any, _: Any) -> Read:
-    return lambda value, _: as_built(value, kind, repr(kind))
+def _by_tag(kind: Any, _: Any) -> Read:
+    return lambda value, _: as_built(value, kind, type_name(kind))
 
 
 def _alias(kind: Any, converter: cattrs.Converter) -> Read:
@@ -456,7 +457,7 @@ _FACTORIES: tuple[tuple[Callable[[Any], bool], Callable[..., Read], Callable[...
     *pydantic_hooks.FALLBACKS,
     *numpy_hooks.HOOKS,
     (is_anything, _anything, _as_it_is),
-    (lambda kind: type(kind) is sentinel, _sentinel, _as_it_is),
+    (lambda kind: kind is range or type(kind) is sentinel, _by_tag, _as_it_is),
     (is_alias, _alias, _alias_writer),
     (is_literal, literal_reader, None),
     (is_union, lambda kind, converter: union_reader(kind, converter, converter.union_readers), union_writer),

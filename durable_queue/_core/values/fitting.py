@@ -62,7 +62,11 @@ def _fits(value: Any, kind: Any) -> bool:
         plain = plain_scalar(value)
         return any(type(plain) is type(each) and plain == each for each in get_args(kind))
     if kind in (int, float, bool):
-        return isinstance(plain_scalar(value), (int, float) if kind is float else kind)
+        plain = plain_scalar(value)
+        if type(plain) is bool and plain is not value:
+            # The bool of numpy is no int.
+            return kind is bool
+        return isinstance(plain, (int, float) if kind is float else kind)
     if not is_instance(value, without_arguments(kind)):
         return False
     if is_typed_dict(kind):

@@ -37,7 +37,10 @@ JSON_NAMES: dict[type, str] = {
 
 
 class Refusal(ValueError):  # noqa: N818  # never leaves the package; PayloadError does
-    """A JSON value that a hook refuses; the text is safe to show, because it contains no value."""
+    """A value that a hook refuses; the text is safe to show, because it contains no value.
+
+    A write hook returns it in place of its JSON, because cattrs would not say where the error was raised.
+    """
 
 
 class Inside(Exception):  # noqa: N818  # a wrapper that locates another error

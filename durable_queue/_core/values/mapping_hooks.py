@@ -1,7 +1,6 @@
 """Strict cattrs hooks for dicts, their standard kinds, and typed dicts."""
 
 from collections import defaultdict
-from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -120,7 +119,9 @@ def _mapping_writer(kind: Any, converter: cattrs.Converter) -> Write:
             return json_text.ITEM_SIZE * len(value)
         return size_of_all(key_hook, value) + size_of_all(hook, value.values())
 
-    return Writer.of(write, measure)
+    # Where nothing is converted, a mapping needs no copy. Any other class than dict then gets its tag.
+    is_plain = usual is dict and write_key is hook is identity
+    return identity if is_plain else Writer.of(write, measure)
 
 
 def _write_key(hook: Write, key: Any) -> Any:
@@ -163,19 +164,27 @@ def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
 
 def _typed_dict_writer(kind: Any, converter: cattrs.Converter) -> Write:
     hooks = {name: converter.get_unstructure_hook(hint) for name, (hint, _) in member_types(kind).items()}
+    converting = [(name, hook) for name, hook in hooks.items() if hook is not identity]
 
     def write(value: Any) -> Any:
         if type(value) is not dict:
             return value
-        written = {key: hooks.get(key, identity)(item) for key, item in value.items()}
+        written = value.copy()
+        for name, hook in converting:
+            if name in written:
+                written[name] = hook(written[name])
         if not written.keys() <= hooks.keys():
             # Without this fact, they would look like fields that the class has lost since.
             note_fact(written, EXTRA_KEYS, [key for key in written if key not in hooks and type(key) is str])
         return written
 
     def measure(value: Any) -> int:
-        names = hooks.keys() & value if isinstance(value, Mapping) else ()
-        return json_text.check_size(sum(len(name) + size_with(hooks[name], value[name]) for name in names))
+        if type(value) is not dict:
+            return 0
+        size = len('"":,') * len(value)
+        for name, hook in converting:
+            size += size_with(hook, value[name]) if name in value else 0
+        return json_text.check_size(size)
 
     return Writer.of(write, measure)
 

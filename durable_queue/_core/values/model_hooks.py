@@ -20,8 +20,8 @@ from durable_queue._core.values.hooks import (
     Refusal,
     Write,
     Writer,
+    as_built,
     check_dropped,
-    mismatch,
     size_with,
 )
 from durable_queue._core.values.passage import fact_about, note_fact, reads_exactly
@@ -156,7 +156,7 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
         if layout.is_root or layout.is_opaque:
             return layout.validate(hooks["root"](value, layout.hints["root"]) if hooks else value)
         if type(value) is not dict:
-            raise mismatch("an object", value)
+            return as_built(value, kind, "an object")
         data = {key: value[key] for key in value if key not in layout.places} if layout.keeps_extras else {}
         for name, (*outer, last) in layout.places.items():
             if name not in value:

@@ -11,8 +11,9 @@ from durable_queue._core.util.tables import is_numpy_array, is_numpy_scalar
 from durable_queue._core.values.annotations import origin_of
 from durable_queue._core.values.hooks import Read, Refusal, Write, Writer, as_built, write_exactly
 
-_DTYPE = r"[<>|][biufcmMSU]\d+(\[\w+\])?"
-"""The dtypes whose bytes say all: numbers, times, and texts of a fixed length. Those of objects are addresses."""
+_DTYPE = r"[<>|]([biumMSU]\d+(\[\w+\])?|f[248]|c8|c16)"
+"""The dtypes whose bytes say all: numbers, times, and texts of a fixed length. An object is an address, and a long
+double has padding."""
 
 
 def _read_array(value: Any, kind: Any) -> Any:
@@ -29,7 +30,7 @@ def _write_array(value: Any) -> Any:
     if not is_numpy_array(type(value)):
         return value
     if not re.fullmatch(_DTYPE, value.dtype.str):
-        raise Refusal("is an array of objects, records or texts of any length; use .tolist()")
+        return Refusal("is an array of objects, records, long doubles or texts of any length; use .tolist()")
     content = base64.b64encode(value.tobytes()).decode("ascii")
     return {"bytes": content, "dtype": value.dtype.str, "shape": list(value.shape)}
 

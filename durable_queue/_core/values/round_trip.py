@@ -5,7 +5,7 @@ part would be slow in Python. So the comparison goes level by level, and takes a
 """
 
 import re
-from collections import OrderedDict, deque
+from collections import ChainMap, OrderedDict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, time
@@ -98,12 +98,13 @@ class Comparison:
             return False
         distinct = set(kinds)
         if distinct <= SCALARS:
-            return ours == theirs or all(map(_is_same_leaf, ours, theirs))
+            return _are_same_scalars(ours, theirs)
         if len(distinct) == 1:
             return self._are_same_of(kinds[0], ours, theirs)
-        mask = list(map(SCALARS.__contains__, kinds))
-        if not self._are_same(list(compress(ours, mask)), list(compress(theirs, mask))):
-            return False
+        if not distinct.isdisjoint(SCALARS):
+            mask = list(map(SCALARS.__contains__, kinds))
+            if not _are_same_scalars(list(compress(ours, mask)), list(compress(theirs, mask))):
+                return False
         for kind in distinct - SCALARS:
             mask = list(map(is_, kinds, repeat(kind)))
             if not self._are_same_of(kind, list(compress(ours, mask)), list(compress(theirs, mask))):
@@ -111,6 +112,8 @@ class Comparison:
         return True
 
     def _are_same_of(self, kind: type, ours: _Values, theirs: _Values) -> bool:
+        if kind is list or kind is tuple:
+            return list(map(len, ours)) == list(map(len, theirs)) and self._are_same(*_elements(ours, theirs))
         shape = _shape_of(kind)
         if self._own_difference(shape, ours, theirs):
             return False
@@ -124,7 +127,7 @@ class Comparison:
         if shape.fields is None:
             found = _difference_of_containers(ours, theirs) if shape.parts else self._of_leaves(ours, theirs)
             # The attributes of other classes are caches, or are compared by their own ``==``.
-            if found or isinstance(first, Enum) or not isinstance(first, str | int | float | tuple):
+            if found or isinstance(first, Enum) or not isinstance(first, str | int | float | tuple | dict):
                 return found
         return self._of_attributes(shape, ours, theirs)
 
@@ -146,7 +149,7 @@ class Comparison:
         for one, other in zip(ours, theirs, strict=True):
             if is_numpy_array(type(one)) and not one.dtype.hasobject:
                 if (one.dtype, one.shape, one.tobytes()) != (other.dtype, other.shape, other.tobytes()):
-                    return _UNEQUAL
+                    return "comes back with another dtype, shape or content; an array needs no hooks", "$"
             elif are_equal(one, other) is None or one.__eq__(other) is NotImplemented:
                 self.is_complete = False
             elif not _is_same_leaf(one, other):
@@ -175,6 +178,10 @@ def _is_same_class(one: type, other: type) -> bool:
     return is_model(one) and without_arguments(one) is without_arguments(other)
 
 
+def _are_same_scalars(ours: _Values, theirs: _Values) -> bool:
+    return ours == theirs or all(map(_is_same_leaf, ours, theirs))
+
+
 def _is_same_leaf(one: Any, other: Any) -> bool:
     # NaN is not equal to itself.
     return bool(one == other or (one != one and repr(one) == repr(other)))  # noqa: PLR0124
@@ -190,6 +197,8 @@ def _difference_of_containers(ours: _Values, theirs: _Values) -> Problem | None:
         if isinstance(first, Mapping | set | frozenset) and sum(not are_equal(one, one) for one in first) > 1:
             return "has several NaN, which would come back as one; use a list", "$"
         return _UNEQUAL
+    if isinstance(first, ChainMap) and any(len(each.maps) > 1 for each in ours):
+        return "has several maps, which would come back as one; convert it with dict()", "$"
     for name in "maxlen", "default_factory":
         if hasattr(first, name) and list(map(attrgetter(name), ours)) != list(map(attrgetter(name), theirs)):
             return f"does not come back with its {name}", "$"

@@ -21,6 +21,7 @@ from durable_queue._core.util.json_text import SCALARS, PlainString
 from durable_queue._core.util.tables import is_missing, way_out
 from durable_queue._core.util.tags import WITH_KEYS, Tag
 from durable_queue._core.values import class_names
+from durable_queue._core.values.annotations import has_fields
 from durable_queue._core.values.array_hooks import in_order
 from durable_queue._core.values.hooks import Inside, Refusal, size_with
 from durable_queue._core.values.passage import Passage
@@ -74,6 +75,8 @@ class Tagging:
             if kind in (set, frozenset):
                 content = in_order(content, json_text.without_tags)
             return Tag(_NAMES[kind] + _arguments_of(value), content)
+        if kind is Refusal:
+            raise value
         if kind is sentinel:
             return Tag(_SENTINEL, self._name_of(value, value.__module__, value.__name__))
         return self._instance(value, depth)
@@ -113,6 +116,8 @@ class Tagging:
             advice = way_out(kind) or "convert it to a standard type or a dataclass, or register hooks for it"
             raise PayloadError(f"a value of type {kind.__qualname__} cannot be stored; {advice}")
         if kind not in self._names:
+            if self._is_read_back:
+                _check_harmless(kind)
             # pydantic gives its module a name for `Page[int]` only if that class was made at the top level.
             is_found = class_names.find(class_names.name_of(kind.__module__, kind.__qualname__)) is kind
             named = kind if is_found else without_arguments(kind)
@@ -127,7 +132,7 @@ class Tagging:
         name = class_names.name_of(module, path)
         if self._is_read_back and class_names.find(name) is not found:
             raise Refusal(
-                f"{path} is not declared here, and a later run could not find it by its name; "
+                f"a value of type {path} is not declared here, and a later run could not find it by its name; "
                 "define it once, at the top level of a module"
             )
         return name
@@ -172,8 +177,7 @@ def _value_of(name: str, content: Any, converter: cattrs.Converter, passage: Pas
         return _found(content, sentinel)
     if ":" in name or _CLASSES.get(name) in (*_WITH_HOOKS, _CLASSES["Path"]):
         kind = _CLASSES.get(name) or _found(name, type)
-        if is_of(kind, "ImportString"):
-            raise Refusal("has a tag that would import a module")
+        _check_harmless(kind)
         try:
             return converter.structure(content, kind)
         except Exception as error:  # noqa: BLE001  # application hooks may raise anything
@@ -194,6 +198,18 @@ def _value_of(name: str, content: Any, converter: cattrs.Converter, passage: Pas
     if kind is defaultdict:
         return defaultdict(_FACTORIES[arguments] if arguments else None, content)
     return content if kind is dict else kind(content)
+
+
+def _check_harmless(kind: Any) -> None:
+    """Refuse the classes for which the converter would do more than make a value."""
+    if is_of(kind, "ImportString"):
+        raise Refusal("has a tag that would import a module")
+    # cattrs calls the constructor of any mapping, and that may open a file.
+    is_like_dict = kind.__init__ is dict.__init__ and kind.__new__ is dict.__new__
+    if issubclass(kind, Mapping) and not (is_like_dict or has_fields(kind)):
+        raise Refusal(
+            f"a value of type {kind.__qualname__} cannot be stored here; convert it with dict(), or declare that class"
+        )
 
 
 def _key_of(text: str, converter: cattrs.Converter, passage: Passage) -> Any:

@@ -23,14 +23,16 @@ writes_utc = ContextVar("durable_queue_writes_utc", default=False)
 """Whether only the instant counts, as in a key."""
 
 
-def write_time(value: Any) -> str:
-    """Return the text of a datetime or a time."""
+def write_time(value: Any) -> str | Refusal:
+    """Return the text of a datetime or a time, or why it has none."""
     has_zone = value.tzinfo is not None and value.tzinfo is not UTC
     if (has_zone or value.fold) and writes_utc.get():
         is_instant = isinstance(value, datetime) and value.utcoffset() is not None
         return _iso_text(value.astimezone(UTC) if is_instant else value)
     text = _iso_text(value)
     if has_zone and (zone := _note_on(value.tzinfo)):
+        if isinstance(zone, Refusal):
+            return zone
         text += f"[{zone}]"
     if value.fold and value.replace(fold=0).utcoffset() == value.utcoffset():
         text += f"[{_FOLD}]"
@@ -42,7 +44,7 @@ def _iso_text(value: Any) -> str:
     return text
 
 
-def _note_on(zone: Any) -> str | None:
+def _note_on(zone: Any) -> str | Refusal | None:
     """Return what a time zone has beyond one offset."""
     # pytz has the name in `zone`.
     if name := getattr(zone, "key", None) or getattr(zone, "zone", None):
@@ -51,7 +53,7 @@ def _note_on(zone: Any) -> str | None:
     with suppress(Exception):  # the application's own tzinfo may need a date
         offset = zone.utcoffset(None)
     if offset is None:
-        raise Refusal(
+        return Refusal(
             "has a time zone without a name, whose rules cannot be stored; "
             "convert it with .astimezone(zoneinfo.ZoneInfo(...)), or with .astimezone() to keep only its offset"
         )
