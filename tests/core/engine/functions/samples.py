@@ -76,6 +76,27 @@ def returning(function, name="parent"):
     return given.bind(name)
 
 
+def making(annotation, value, name="make", **options):
+    """Return a task function that is declared to return a type, and returns a value or what a function gives."""
+
+    async def make():
+        return value() if callable(value) else value
+
+    make.__annotations__ = {"return": annotation}
+    return task(make, type=name, **options)
+
+
+def reading(annotation, **options):
+    """Return a task function whose parameter has a type, and which returns the repr of its argument."""
+
+    async def read(value):
+        calls.append("read")
+        return repr(value)
+
+    read.__annotations__ = {"value": annotation, "return": str}
+    return task(read, **options)
+
+
 def spawn(call, **options):
     TaskContext.current().spawn(call, **options)
 

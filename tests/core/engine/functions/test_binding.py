@@ -17,7 +17,7 @@ from uuid import UUID
 import attrs
 import pytest
 
-from durable_queue import ManualGate, PayloadError, TaskContext, UnknownTaskTypeError, task
+from durable_queue import ManualGate, PayloadError, TaskContext, TaskFailedError, UnknownTaskTypeError, task
 from durable_queue.testing import advance
 from tests.core.engine.common import HOUR, memory_only
 from tests.core.engine.functions import samples
@@ -214,9 +214,10 @@ async def test_the_log_warns_if_a_refused_output_fits_the_parameter_that_a_wrapp
     assert await result_of(call, pause) == repr(timedelta(seconds=5))
     assert caplog.messages == []
 
-    await result_of(task(with_session(wrong)).bind(pause.bind().output), pause)
+    call = task(with_session(wrong)).bind(pause.bind().output)
+    assert await result_of(call, pause) == repr(timedelta(seconds=5))
     assert "'wrong' does not fit the parameters of its wrapper" in caplog.text
-    assert "may arrive as another value: this output's timedelta would be" in caplog.text
+    assert "must be of type int, but this output is of type timedelta" in caplog.text
 
 
 @memory_only
@@ -400,11 +401,10 @@ async def test_a_stored_keyword_goes_where_it_would_in_a_plain_call(after_upgrad
 
 @memory_only
 @pytest.mark.parametrize("before", [with_options, with_parameter])
-async def test_a_dropped_argument_is_named_once(after_upgrade, caplog, before):
+async def test_a_stored_keyword_without_a_parameter_fails_the_task(after_upgrade, before):
     """S22.2."""
-    assert await after_upgrade(before, with_neither) == {"sales"}
-    [warning] = caplog.messages
-    assert "the stored argument 'due' of 'send' is dropped" in warning
+    with pytest.raises(TaskFailedError, match=r"\$\.due: is stored, but 'send' has no such parameter"):
+        await after_upgrade(before, with_neither)
 
 
 @memory_only

@@ -315,7 +315,7 @@ async def test_a_retry_resumes_tolerated_tasks_that_were_cancelled_with_their_pa
     await REOPENINGS[how](queue, root.id, root.last_failure.cause_task_id)
     await advance(queue, clock, HOUR)
 
-    assert await queue.result(root.id) == [{"url": "x", "words": 1}, 3]
+    assert await queue.result(root.id) == [Page("x", 1), 3]
 
 
 @atomic_only
@@ -474,7 +474,7 @@ async def test_a_child_whose_key_another_program_takes_meanwhile_is_that_task(pr
         await eventually(lambda: not engine_of(queue).consumer.slots.attempts)
     programs.clock.advance(SECOND / 2)
 
-    assert (await queue.result(task_id), failures) == ({"url": "theirs", "words": 6}, [])
+    assert (await queue.result(task_id), failures) == (Page("theirs", 6), [])
 
 
 @atomic_only

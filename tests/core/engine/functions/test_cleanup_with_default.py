@@ -31,7 +31,7 @@ class Program:
             return [part.bind("broken").output, part.bind("slow").options(retry_policy=policy).output]
 
         @task
-        async def clean_up(result: list[None] | None = None) -> None:
+        async def clean_up(result: list[None] | int | None = None) -> None:
             self.log.append("cleanup")
 
         self.part, self.job, self.clean_up = part, job, clean_up

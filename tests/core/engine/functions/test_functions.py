@@ -63,12 +63,13 @@ async def test_arguments_and_result_have_their_annotated_types(queue):
 
 
 @memory_only
-async def test_the_result_of_a_class_is_json_unless_a_type_is_given(queue):
+async def test_the_result_of_a_class_comes_back_as_it_was_unless_a_type_is_given(queue):
     """S22.4."""
     queue.register(Work, lambda task, context: [Page("a", 1)])
     task_id = await queue.enqueue(Work())
 
-    assert await queue.result(task_id) == [{"url": "a", "words": 1}]
+    assert await queue.result(task_id) == [Page("a", 1)]
+    assert await queue.result(task_id, as_type=object) == [{"url": "a", "words": 1}]
     assert await queue.result(task_id, as_type=list[Page]) == [Page("a", 1)]
     with pytest.raises(PayloadError, match=r"^\$\[0\]: "):
         await queue.result(task_id, as_type=list[int])
@@ -101,8 +102,8 @@ async def test_what_does_not_fit_an_annotation_is_refused(queue):
         fetch.bind()
     with pytest.raises(PayloadError, match=r"^\$\.url: "):
         await queue.enqueue(fetch.bind(5))
-    with pytest.raises(PayloadError, match=r"^\$\.value: .*Page"):
-        await queue.enqueue(echo.bind(Page("a", 1)))
+    with pytest.raises(PayloadError, match=r"^\$\.value: .*object cannot be stored"):
+        await queue.enqueue(echo.bind(object()))
 
     failed = await run(queue, wrong.bind())
     assert_task(failed, "failed", attempts=1, error_type="PayloadError")
@@ -123,13 +124,13 @@ async def test_stored_tasks_fit_a_function_whose_parameters_have_changed(make_qu
     """S22.1, S22.2: a renamed function keeps its tasks through `type`."""
 
     @task
-    def greet(name: str, dropped: int) -> str: ...
+    def greet(name: str, unused: int = 0) -> str: ...
 
     @task(type="greet")
     def hello(name: str, mark: str = "!") -> str:
         return name + mark
 
-    task_id = await make_queue(tasks=[greet]).enqueue(greet.bind("Ada", 1))
+    task_id = await make_queue(tasks=[greet]).enqueue(greet.bind("Ada"))
     async with make_queue(tasks=[hello]) as queue:
         assert await queue.result(task_id) == "Ada!"
 

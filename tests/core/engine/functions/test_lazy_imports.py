@@ -135,3 +135,43 @@ def test_a_simulation_replaces_a_sleep_behind_a_lazy_import(write):
     with sleeps_replaced_in([app]):
         assert (app.sleep, app.time.sleep) == (sleep, sleep)
     assert (app.sleep, app.time) == (time.sleep, time)
+
+
+def test_lazy_late_and_generic_annotations_work_together(write):
+    """S22.13."""
+    write("my_shapes.py", SHAPES)
+    write(
+        "my_app.py",
+        """
+        from dataclasses import dataclass
+        from pathlib import Path
+
+        from durable_queue import task
+
+        lazy import my_shapes
+        lazy from decimal import Decimal
+
+        type Tree[T] = T | list[Tree[T]]
+
+        @dataclass
+        class Order:
+            file: Box[Path]
+            prices: frozendict[str, Decimal]
+
+        @dataclass
+        class Box[T]:
+            item: T
+
+        @task
+        def same(order: Order, tree: Tree[my_shapes.Square]) -> tuple[Order, Tree[my_shapes.Square]]:
+            return order, tree
+
+        def values():
+            order = Order(Box(Path("a")), frozendict(net=Decimal("1.10")))
+            return order, [my_shapes.Square(1), [my_shapes.Square(2)]]
+        """,
+    )
+    app = importlib.import_module("my_app")
+
+    with BlockingQueue(MemoryQueueStorage(), tasks=[app.same]) as queue:
+        assert repr(queue.result(queue.enqueue(app.same.bind(*app.values())))) == repr(app.values())

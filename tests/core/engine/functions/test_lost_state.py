@@ -1,6 +1,5 @@
-"""State that ``==`` ignores is not stored, and the log says so."""
+"""State that ``==`` ignores arrives too, or the value is refused."""
 
-import itertools
 import threading
 import typing
 import uuid
@@ -12,12 +11,13 @@ from functools import cached_property
 import attrs
 import pytest
 
-from durable_queue import task
+from durable_queue import PayloadError, TaskFailedError, task
 from tests.core.engine.common import memory_only
+from tests.core.engine.functions.samples import making, reading
 
 pytestmark = memory_only
 
-NUMBERS = itertools.repeat(0)
+LOST = "is an attribute that does not come back; make it a field"
 
 
 @dataclass
@@ -37,6 +37,11 @@ class Page:
 @attrs.define
 class Cart:
     total: int = attrs.field(init=False, default=0, eq=False)
+
+
+@dataclass
+class Order:
+    is_paid: bool = field(default=False, init=False, compare=False)
 
 
 @dataclass
@@ -125,52 +130,55 @@ def changed(value, **attributes):
     return value
 
 
-async def logged_for(make_queue, caplog, declared, value):
+async def passed_through(result_of, declared, value):
+    """Return a value after it has been an argument and a result."""
+
     @task
     async def echo(received: declared) -> declared:
-        return value
+        return received
 
-    async with make_queue(tasks=[echo]) as queue:
-        for _ in range(2):
-            await queue.result(await queue.enqueue(echo.bind(value)))
-    return caplog.messages
+    return await result_of(echo.bind(value))
 
 
 @pytest.mark.parametrize(
     ("declared", "value", "said"),
     [
-        (deque[int], deque([1], maxlen=3), "deque is stored without its maxlen"),
-        (list[MutableSequence[int]], [deque([1], maxlen=3)], "without its maxlen"),
         (
             defaultdict[str, int],
             defaultdict(lambda: 5),
-            "defaultdict is stored without its factory",
+            ": is a defaultdict whose factory cannot be stored; use",
         ),
-        (defaultdict[str, int], defaultdict(lambda: next(NUMBERS)), "without its factory"),
-        (Page, changed(Page("A"), **{"secret@example.com": 1}), "without one of its attributes"),
-        (Page, changed(Page("A"), visits=2), "Page is stored without its attribute 'visits'"),
-        (Page | None, changed(Page("A"), note="secret"), "Page is stored without its attribute 'note'"),
-        (Stamped, Stamped(), "Stamped is stored without its attribute 'note'"),
-        (Site, changed(Site(), counts=changed(Counts(), visits=2)), "without its attribute 'counts'"),
-        (Cart, changed(Cart(), total=2), "Cart is stored without its attribute 'total'"),
-        (Seat, changed(Seat(1), mark="secret"), "Seat is stored without its attribute 'mark'"),
+        (Page, changed(Page("A"), **{"secret@example.com": 1}), f".*: {LOST}"),
+        (Page, changed(Page("A"), visits=2), f".visits: {LOST}"),
+        (Page | None, changed(Page("A"), note="secret"), f".note: {LOST}"),
+        (typing.Any, changed(Page("A"), note="secret"), f".note: {LOST}"),
+        (Order, changed(Order(), is_paid=True), f".is_paid: {LOST}"),
+        (Stamped, Stamped(), f".note: {LOST}"),
+        (Site, changed(Site(), counts=changed(Counts(), visits=2)), f".counts: {LOST}"),
+        (Cart, changed(Cart(), total=2), f".total: {LOST}"),
+        (Seat, changed(Seat(1), mark="secret"), f".mark: {LOST}"),
+        (Visit, changed(Visit("a"), visits=2), f".visits: {LOST}"),
     ],
 )
-async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, value, said):
-    """S22.13."""
-    [warning] = await logged_for(make_queue, caplog, declared, value)
+async def test_a_value_that_would_lose_state_is_refused(result_of, declared, value, said):
+    """S22.13: a result fails its task."""
+    with pytest.raises(PayloadError, match=rf"^\$\.value{said}") as refused:
+        await result_of(reading(declared).bind(value))
+    with pytest.raises(TaskFailedError, match=rf"\${said}") as failed:
+        await result_of(making(declared, value).bind())
 
-    assert said in warning
-    assert "secret" not in warning
+    assert "secret" not in f"{refused.value} {failed.value}"
 
 
 @pytest.mark.parametrize(
     ("declared", "value"),
     [
         (deque[int], deque([1])),
+        (deque[int], deque([100, 1], maxlen=2)),
+        (list[MutableSequence[int]], [deque([1], maxlen=3)]),
         (defaultdict[str, list[int]], defaultdict(list)),
-        (defaultdict[str, list[int]], defaultdict(lambda: [])),  # noqa: PIE807
-        (defaultdict[str, int], defaultdict(lambda: 0)),
+        (defaultdict[str, float], defaultdict(int)),
+        (defaultdict[str, int], defaultdict(None)),
         (Page, changed(Page("A"), token="cached")),
         (Cart, Cart()),
         (Seat, Seat(1)),
@@ -179,30 +187,18 @@ async def test_the_log_names_the_lost_state_once(make_queue, caplog, declared, v
         (Window, Window(deque())),
     ],
 )
-async def test_state_that_comes_back_needs_no_warning(make_queue, caplog, declared, value):
+async def test_state_that_can_be_stored_or_is_rebuilt_arrives(result_of, declared, value):
     """S22.13."""
-    assert await logged_for(make_queue, caplog, declared, value) == []
+    assert repr(await passed_through(result_of, declared, value)) == repr(value)
 
 
-async def test_an_attribute_beside_slots_is_named(result_of, caplog):
-    """S22.13."""
-
-    @task
-    async def visit() -> Visit:
-        return changed(Visit("a"), visits=2)
-
-    await result_of(visit.bind())
-
-    assert "Visit is stored without its attribute 'visits'" in caplog.text
-
-
-async def test_a_task_class_is_warned_too(make_queue, caplog):
+async def test_a_task_class_is_refused_too(make_queue):
     """S22.13."""
     queue = make_queue()
     queue.register(Job)
-    await queue.enqueue(changed(Job("a"), tries=1))
 
-    assert "Job is stored without its attribute 'tries'" in caplog.text
+    with pytest.raises(PayloadError, match=f"tries: {LOST}"):
+        await queue.enqueue(changed(Job("a"), tries=1))
 
 
 async def test_the_checks_survive_cycles_and_dynamic_attributes(result_of):
@@ -219,8 +215,7 @@ async def test_the_checks_survive_cycles_and_dynamic_attributes(result_of):
     assert await result_of(count.bind(make.bind().output, Lookup({"extra": 1})), make) == 2
 
 
-@pytest.mark.parametrize("is_lost", [False, True])
-async def test_an_object_that_all_rows_refer_to_is_compared_once(make_queue, caplog, is_lost):
+async def test_an_object_that_all_rows_refer_to_is_compared_once(make_queue):
     """S22.13."""
     comparisons = []
 
@@ -238,17 +233,16 @@ async def test_an_object_that_all_rows_refer_to_is_compared_once(make_queue, cap
         number: int
 
         def __post_init__(self):
-            self.catalog = None if is_lost else catalog
+            self.catalog = catalog
 
     @task
     async def count(rows: list[Row]) -> int:
         return len(rows)
 
-    rows = [changed(Row(number), catalog=catalog) for number in range(50)]
+    rows = [Row(number) for number in range(50)]
     await make_queue(tasks=[count]).enqueue(count.bind(rows))
 
     assert len(comparisons) == 1
-    assert len(caplog.messages) == is_lost
 
 
 async def test_an_annotation_need_not_be_hashable(result_of):

@@ -1,11 +1,9 @@
-"""NaN, the infinities and naive datetimes in each place that a value passes; and a class that is read as a dict."""
+"""NaN, the infinities and naive datetimes in each place that a value passes."""
 
 import json
 import math
 from dataclasses import dataclass
 from datetime import date, datetime
-from enum import Enum
-from typing import Any, TypedDict
 
 import attrs
 import pytest
@@ -37,18 +35,6 @@ class Person:
     age: float
 
 
-@attrs.frozen
-class Team:
-    title: str
-    members: list[Person]
-    boss: Person | None = None
-
-
-@task
-async def team() -> Team:
-    return Team("t", [Person("x", 3.0)], Person("y", 4.0))
-
-
 @task
 async def ask(text: str) -> str:
     return text
@@ -72,8 +58,8 @@ async def test_floats_stay_floats_and_texts_stay_texts(queue, caplog):
             json.loads(text, parse_constant=pytest.fail)
         again = StoredTask.from_json(json.loads(json.dumps(record.to_json(), allow_nan=False)))
         assert (again.payload_text, again.result_text) == (record.payload_text, record.result_text)
-        # So a storage that drops facts loses nothing.
-        assert record.payload_facts is record.result_facts is None
+        # So a storage that drops facts loses none of these values.
+        assert {record.payload_facts, record.result_facts} <= {None, '{"asIs":[]}'}
     assert not caplog.text
 
 
@@ -168,46 +154,6 @@ def test_a_task_class_may_have_them_without_a_type():
     assert repr(codec.decode(codec.encode(Anything(MIXED))).value) == repr(MIXED)
 
 
-class Keys(TypedDict):
-    boss: dict[str, Any]
-    members: list[dict[str, Any]]
-    title: str
-
-
-IN_ORDER = {"title": "t", "members": [{"name": "x", "age": 3.0}], "boss": {"name": "y", "age": 4.0}}
-
-
-@memory_only
-@pytest.mark.parametrize("annotation", [dict[str, Any], Keys])
-async def test_a_class_that_is_read_as_a_dict_has_the_order_of_its_fields(queue, annotation):
-    """S22.13: at every depth, although the stored text is sorted."""
-
-    @task
-    async def show(teams: list[annotation]) -> str:
-        return repr(teams)
-
-    assert await result_of(queue, show.bind([team.bind().output]), show, team) == repr([IN_ORDER])
-    [record] = await queue.get_tasks(type="team")
-    assert record.result_text.startswith('{"boss":{"age":')
-    assert repr(await queue.result(record.id, as_type=dict)) == repr(IN_ORDER)
-
-
-class Color(Enum):
-    RED = "red"
-
-
-@memory_only
-async def test_enum_keys_that_arrive_as_texts_get_a_warning(queue, caplog):
-    """S22.13."""
-
-    @task
-    async def count() -> dict[Color, int]:
-        return {Color.RED: 1}
-
-    assert await result_of(queue, echo.bind(count.bind().output), echo, count) == {"red": 1}
-    assert "gets a value of type Color that is not declared" in caplog.text
-
-
 @dataclass
 class Swapped:
     age: float
@@ -215,7 +161,7 @@ class Swapped:
 
 
 @memory_only
-async def test_the_cache_tells_dicts_apart_whose_classes_have_their_fields_in_another_order(queue):
+async def test_the_cache_tells_outputs_of_two_classes_apart(queue):
     """S22.13, S29.1: both outputs have the same stored text."""
 
     @task
@@ -227,26 +173,13 @@ async def test_the_cache_tells_dicts_apart_whose_classes_have_their_fields_in_an
         return Swapped(3.0, "x")
 
     @task(cache=True)
-    async def header(rows: list[dict]) -> str:
-        return ",".join(rows[0])
+    async def header(rows: list) -> str:
+        return ",".join(vars(rows[0]))
 
     first = await result_of(queue, header.bind([person.bind().output]), header, person, swapped)
     second = await queue.result(await queue.enqueue(header.bind([swapped.bind().output])))
 
     assert (first, second) == ("name,age", "age,name")
-
-
-@memory_only
-async def test_a_dict_that_is_returned_in_place_of_a_class_keeps_its_order(queue):
-    """S22.13."""
-
-    @task
-    async def people() -> list[Person | dict[str, int]]:
-        return [{"z": 1, "age": 2}, Person("x", 3.0)]
-
-    result = await result_of(queue, echo.bind(people.bind().output), echo, people)
-
-    assert list(map(list, result)) == [["z", "age"], ["name", "age"]]
 
 
 def side_by_side(texts):

@@ -3,11 +3,12 @@
 import operator
 import os
 import pickle
-from collections.abc import Mapping
+from collections import Counter, OrderedDict
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
-from typing import NamedTuple, TypedDict
+from typing import Any, NamedTuple, TypedDict
 
 import pytest
 
@@ -22,7 +23,21 @@ from durable_queue import (
 )
 from durable_queue.testing import FlakyStorage, advance
 from tests.core.engine.common import HOUR, RUN, SECOND, assert_task, atomic_only, memory_only
-from tests.core.engine.functions.samples import ALL, Page, broken, calls, echo, fetch, returning, run, total
+from tests.core.engine.functions.samples import (
+    ALL,
+    Page,
+    broken,
+    calls,
+    echo,
+    fetch,
+    making,
+    reading,
+    returning,
+    run,
+    total,
+)
+
+DAY = date(2030, 1, 2)
 
 
 class Pair(NamedTuple):
@@ -78,25 +93,38 @@ def annotated(name, **annotations):
     return task(type=name)(function)
 
 
-@pytest.mark.parametrize(
-    ("returns", "takes"),
-    [
-        (bytes, str | bytes),
-        (date | None, str | date | None),
-        (TaskStatus, str),
-        (dict[str, list[Path]], Mapping[str, list[str | Path]]),
-    ],
-)
+CONTAINERS = [
+    (tuple[int, date], lambda number, day: (number, day)),
+    (Sequence[int | date], lambda number, day: (number, day)),
+    (Sequence[float | date], lambda number, day: [number, day]),
+    (frozendict[str, int], lambda number, _: frozendict(tea=number, milk=4)),
+    (Mapping[str, date], lambda _, day: frozendict(due=day)),
+    (Counter[str], lambda number, _: Counter({"tea": number})),
+    (dict[str, int], lambda number, _: Counter({"tea": number})),
+    (dict[int, date], lambda _, day: {10: day, 9: DAY}),
+    (Any, lambda number, day: {1: (number, [frozendict({DAY: day})]), "1": OrderedDict(b=day, a=HOUR)}),
+]
+
+
 @memory_only
-async def test_an_output_that_would_turn_into_text_is_refused(make_queue, returns, takes):
-    """S22.9: as its value is."""
-    source, target = annotated("source", **{"return": returns}), annotated("target", value=takes)
-    queue = make_queue(tasks=[source, target])
+@pytest.mark.parametrize(("declared", "build"), CONTAINERS, ids=[str(case[0]) for case in CONTAINERS])
+async def test_a_container_of_outputs_keeps_its_class_and_its_keys(make_queue, declared, build):
+    """S22.8, S22.10: as an argument, as the result of a parent, as the output of that parent, and with defaults."""
+    number, day = making(int, 3, "number"), making(date, DAY, "day")
+    failing = making(Any, lambda: 1 / 0, "failing")
+    parent = making(declared, lambda: build(number.bind().output, day.bind().output), "parent")
+    read = reading(declared)
+    arguments = [
+        build(number.bind().output, day.bind().output),
+        build(failing.bind().output_or(3), failing.bind().output_or(DAY)),
+        parent.bind().output,
+        failing.bind().output_or(build(3, DAY)),
+    ]
+    async with make_queue(tasks=[number, day, failing, parent, read]) as queue:
+        arrived = [await queue.result(await queue.enqueue(read.bind(each))) for each in arguments]
+        returned = await queue.result(await queue.enqueue(parent.bind()))
 
-    with pytest.raises(PayloadError, match=r"\$\.value.*would come back as a str"):
-        await queue.enqueue(target.bind(source.bind(None).output))
-
-    assert await queue.get_tasks() == []
+    assert [*arrived, repr(returned)] == [repr(build(3, DAY))] * 5
 
 
 @pytest.mark.parametrize(("returns", "takes"), [(str, str | Path), (Path, Path | None), (str | Path,) * 2])

@@ -1,14 +1,18 @@
 """Results that a function does not return itself: those of hand-offs and of effect markers."""
 
 import asyncio
+import re
+from collections.abc import Sequence
 from datetime import timedelta
 from decimal import Decimal
+from typing import Any
 
 import pytest
 
 from durable_queue import PayloadError, TaskContext, TaskFailedError, task
 from durable_queue.testing import MemoryEffects, run_until_idle
 from tests.core.engine.common import early_report, memory_only
+from tests.core.engine.functions.samples import Page, making, reading
 
 WRONG = "must be an integer, not a string, by the return annotation of"
 
@@ -19,19 +23,18 @@ async def pages() -> int:
     return 0
 
 
-@task
-async def nothing() -> None:
-    TaskContext.current().hand_off("ref")
+def handing_off(annotation):
+    return making(annotation, lambda: TaskContext.current().hand_off("ref"))
 
 
-@task
-async def wait() -> timedelta:
-    TaskContext.current().hand_off("ref")
+def marking(annotation, storage, result):
+    """Return a function that ends after its marker, so that the next attempt takes the result from there."""
 
+    def mark():
+        MemoryEffects(storage).done(TaskContext.current(), result)
+        raise OSError
 
-@task
-async def undeclared():
-    TaskContext.current().hand_off("ref")
+    return making(annotation, mark, retries=1, retry_delay=0)
 
 
 async def handed_off(queue, function):
@@ -86,35 +89,62 @@ async def test_an_early_report_is_refused_at_once(make_queue):
 
 @memory_only
 @pytest.mark.parametrize(
-    ("function", "result", "said"),
+    ("returns", "result"),
     [
-        (pages, None, "has no result, but the function returns int"),
-        (nothing, 17, "the function returns None"),
-        (wait, 30, "has a result of type int, which is read as timedelta"),
+        (float, 3),
+        (Sequence[int], [1, 2]),
+        (Sequence[int], (1, 2)),
+        (timedelta, timedelta(seconds=30)),
+        (int | None, None),
+        (Any, None),
+        (Any, {"price": Decimal("1.5"), "page": Page("a", 1), "size": (1, 2)}),
+        (None, 17),
+        (None, Decimal("1.5")),
     ],
+    ids=str,
 )
-async def test_some_reports_that_do_not_fit_are_accepted_with_a_warning(
-    make_queue, caplog, function, result, said
-):
-    """S22.4."""
-    async with make_queue(tasks=[function]) as queue:
-        task_id = await handed_off(queue, function)
+async def test_a_reported_result_arrives_as_it_was(make_queue, storage, caplog, returns, result):
+    """S22.4: also as an output. A function with ``-> None`` takes any."""
+    read, outside = reading(Any), handing_off(returns)
+    async with make_queue(tasks=[outside, read]) as queue:
+        reader = await queue.enqueue(read.bind(outside.bind().output))
+        await run_until_idle(queue)
+        [record] = await queue.get_tasks(type=outside)
+        assert await queue.complete_hand_off(record.id, reference="ref", result=result)
 
-        assert await queue.complete_hand_off(task_id, reference="ref", result=result)
-        assert await queue.result(task_id, as_type=object) == result
-    [warning] = caplog.messages
-    assert said in warning
+        assert repr(await queue.result(record.id)) == await queue.result(reader) == repr(result)
+    assert caplog.messages == []
+
+    marked = marking(returns, storage, result)
+    async with make_queue(tasks=[marked, read]) as queue:
+        assert repr(await queue.result(await queue.enqueue(marked.bind()))) == repr(result)
+        assert await queue.result(await queue.enqueue(read.bind(marked.bind().output))) == repr(result)
 
 
 @memory_only
-async def test_a_report_that_json_changes_names_the_missing_annotation(make_queue, caplog):
-    async with make_queue(tasks=[undeclared]) as queue:
-        task_id = await handed_off(queue, undeclared)
-        await queue.complete_hand_off(task_id, reference="ref", result=Decimal("1.5"))
+@pytest.mark.parametrize(
+    ("returns", "result", "said"),
+    [
+        (int, None, r"the result is missing, and 'make' returns int; pass result=, or add \| None"),
+        (timedelta, 30, "must be of type timedelta, not int, by the return annotation of 'make'"),
+        (Page, {"url": "a", "words": 1}, "must be of type Page, not dict"),
+        (Any, object(), "a value of type object cannot be stored"),
+    ],
+    ids=["missing", "number", "dict", "object"],
+)
+async def test_a_reported_result_is_not_converted(make_queue, storage, returns, result, said):
+    """S22.4."""
+    outside, marked = handing_off(returns), marking(returns, storage, result)
+    async with make_queue(tasks=[outside]) as queue:
+        task_id = await handed_off(queue, outside)
+        with pytest.raises(PayloadError, match=said):
+            await queue.complete_hand_off(task_id, reference="ref", result=result)
+        assert not (await queue.get_task(task_id)).status.is_terminal
 
-        assert await queue.result(task_id) == "1.5"
-    [warning] = caplog.messages
-    assert warning.endswith("annotate the function with -> Decimal")
+    async with make_queue(tasks=[marked]) as queue:
+        with pytest.raises(TaskFailedError) as caught:
+            await queue.result(await queue.enqueue(marked.bind()))
+    assert re.search(said, caught.value.cause.last_failure.error)
 
 
 @memory_only

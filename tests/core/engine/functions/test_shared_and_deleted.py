@@ -82,7 +82,8 @@ async def test_a_deleted_dependency_still_counts_as_completed_after_a_wait(queue
     """S6.7, S22.10: a task that has started before waits for a tolerated input that was reopened."""
     broken.add("x")
     before = await run(queue, echo.bind(1))
-    join = await run(queue, fetch.bind(fetch.bind("x").output_or("x")), depends_on=[before.id])
+    untyped = returning(lambda: 1 / 0)
+    join = await run(queue, fetch.bind(untyped.output_or("x")), depends_on=[before.id])
     await queue.delete(before.id)
     await queue.pause()
     await queue.retry(join.depends_on[1])

@@ -1,24 +1,24 @@
-"""The warning about a datetime that is not the same in UTC."""
+"""A datetime keeps its time zone and its fold."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
+from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
 
-from durable_queue import task
-from durable_queue.serialization import make_converter
+from durable_queue import PayloadError, task
 from tests.core.engine.common import memory_only
-from tests.core.engine.handlers import succeed
+from tests.core.engine.functions.samples import calls, making, reading
 
 pytestmark = memory_only
 
-ONE_HOUR = timezone(timedelta(hours=1), "CET")
-NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
-AFTER_MIDNIGHT = datetime(2030, 1, 1, 0, 30, tzinfo=ONE_HOUR)
+BERLIN, NEW_YORK = ZoneInfo("Europe/Berlin"), ZoneInfo("America/New_York")
+AFTER_MIDNIGHT = datetime(2030, 7, 1, 0, 30, tzinfo=BERLIN)
+ONE_INSTANT = [AFTER_MIDNIGHT.astimezone(zone) for zone in (BERLIN, NEW_YORK, UTC)]
 
 
-class Strict(tzinfo):
+class Drifting(tzinfo):
     def utcoffset(self, at):
         return timedelta(hours=at.year - 2029)
 
@@ -32,57 +32,84 @@ class Meeting:
     times: list[datetime]
 
 
-@task
-async def take(moment: datetime, other: datetime | None = None) -> None: ...
+@pytest.mark.parametrize("declared", [datetime, Any])
+@pytest.mark.parametrize(
+    "moment",
+    [
+        AFTER_MIDNIGHT,
+        AFTER_MIDNIGHT.replace(tzinfo=ZoneInfo("UTC")),
+        AFTER_MIDNIGHT.replace(tzinfo=timezone(timedelta(hours=1))),
+        AFTER_MIDNIGHT.replace(tzinfo=timezone(timedelta(hours=1), "CET")),
+        AFTER_MIDNIGHT.replace(tzinfo=None, fold=1),
+        datetime(2030, 10, 27, 2, 30, tzinfo=BERLIN),
+        datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=BERLIN),
+        datetime(2030, 3, 31, 2, 30, tzinfo=BERLIN),
+    ],
+    ids=["zone", "named UTC", "offset", "named offset", "naive", "first", "second", "skipped"],
+)
+async def test_a_datetime_arrives_with_its_zone_and_its_fold(make_queue, declared, moment):
+    """S22.13: as an argument, a result and an output, beside an output, and in a task class."""
+    make, read = making(declared, moment), reading(list[declared])
+    async with make_queue(tasks=[make, read]) as queue:
+        queue.register(Meeting, lambda meeting, context: meeting.times)
+        argument, beside_output, result, field = [
+            await queue.result(await queue.enqueue(call))
+            for call in (
+                read.bind([moment]),
+                read.bind([moment, make.bind().output]),
+                make.bind(),
+                Meeting([moment]),
+            )
+        ]
+
+    assert argument == repr([result]) == repr(field) == repr([moment])
+    assert beside_output == repr([moment, moment])
 
 
-@task
-async def give() -> datetime:
-    return AFTER_MIDNIGHT
+async def test_a_day_later_is_the_same_time_on_the_clock_after_summer_time(result_of):
+    @task
+    async def next_day(at: datetime) -> datetime:
+        return at + timedelta(days=1)
+
+    later = await result_of(next_day.bind(datetime(2030, 10, 26, 9, tzinfo=BERLIN)))
+
+    assert later.isoformat() == "2030-10-27T09:00:00+01:00"
 
 
-def warned(caplog):
-    return [record.task_type for record in caplog.records if "arrives in UTC" in record.message]
+async def test_a_zone_whose_rules_have_no_name_is_refused(result_of):
+    with pytest.raises(PayloadError, match=r"^\$\.value: has a time zone without a name.*\.astimezone\("):
+        await result_of(reading(datetime).bind(AFTER_MIDNIGHT.replace(tzinfo=Drifting())))
+
+
+@pytest.mark.parametrize("cache", [True, "arguments"])
+async def test_the_cache_tells_one_instant_in_two_zones_apart(make_queue, cache):
+    """S29.1."""
+
+    @task(cache=cache)
+    async def month_of(at: datetime) -> int:
+        return at.month
+
+    async with make_queue(tasks=[month_of]) as queue:
+        records = [await queue.wait(await queue.enqueue(month_of.bind(at))) for at in ONE_INSTANT * 2]
+
+    assert [record.result for record in records] == [7, 6, 6] * 2
+    assert [record.skipped for record in records] == [False] * 3 + [True] * 3
 
 
 @pytest.mark.parametrize(
-    ("zone", "hour", "is_warned"),
+    "values",
     [
-        ("Europe/Berlin", 12, True),
-        ("Europe/London", 12, True),
-        (ONE_HOUR, 0, True),
-        (ONE_HOUR, 12, False),
-        ("UTC", 0, False),
-        ("Etc/UTC", 0, False),
-        (UTC, 0, False),
-        (None, 0, False),
-        (Strict(), 12, False),
+        ONE_INSTANT,
+        [("ada", at) for at in ONE_INSTANT],
+        [Meeting([at]) for at in ONE_INSTANT],
+        [(1, 2), [1, 2]],
     ],
+    ids=["alone", "in a tuple", "in a dataclass", "a tuple and a list"],
 )
-async def test_a_named_zone_or_another_date_gets_one_warning(make_queue, caplog, zone, hour, is_warned):
-    moment = NOON.replace(hour=hour, tzinfo=ZoneInfo(zone) if isinstance(zone, str) else zone)
-    queue = make_queue(tasks=[take])
+async def test_cache_by_ignores_the_zone_and_the_kind_of_sequence(make_queue, values):
+    """S29.13: otherwise an effect would be repeated."""
+    read = reading(Any, cache_by=lambda value: value)
+    async with make_queue(tasks=[read]) as queue:
+        results = {await queue.result(await queue.enqueue(read.bind(value))) for value in values}
 
-    await queue.enqueue_all([take.bind(moment), take.bind(moment)])
-
-    assert len(caplog.messages) == len(warned(caplog)) == is_warned
-    assert "2030" not in caplog.text
-
-
-async def test_results_fields_and_arguments_beside_outputs_are_warned_of(make_queue, caplog):
-    async with make_queue(tasks=[take, give]) as queue:
-        queue.register(Meeting, succeed)
-        await queue.enqueue(Meeting([NOON, AFTER_MIDNIGHT]))
-        await queue.result(await queue.enqueue(take.bind(AFTER_MIDNIGHT, give.bind().output)))
-
-    assert warned(caplog) == ["meeting", "take", "give"]
-
-
-async def test_a_hook_that_keeps_the_offset_gets_no_warning(make_queue, caplog):
-    converter = make_converter()
-    converter.register_unstructure_hook(datetime, datetime.isoformat)
-    converter.register_structure_hook(datetime, lambda text, _: datetime.fromisoformat(text))
-
-    await make_queue(tasks=[take], converter=converter).enqueue(take.bind(AFTER_MIDNIGHT))
-
-    assert caplog.messages == []
+    assert (results, calls) == ({repr(values[0])}, ["read"])

@@ -68,7 +68,7 @@ async def test_a_parent_expires_with_the_error_of_its_grandchild_and_can_be_retr
         await queue.result(parent.id)
     broken.clear()
     await queue.retry(parent.id)
-    assert (await queue.result(parent.id))["url"] == "a"
+    assert (await queue.result(parent.id)).url == "a"
 
 
 async def test_a_parent_gets_the_default_for_an_expired_child(queue, clock):

@@ -1,15 +1,14 @@
 """A value arrives as it was, or the queue says why not."""
 
 import json
-import re
 from abc import ABC, abstractmethod
 from argparse import Namespace
-from collections import OrderedDict, defaultdict
+from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
-from enum import IntEnum
+from enum import Enum
 from http import HTTPMethod, HTTPStatus
 from pathlib import Path
 from typing import Any, Generic, Literal, NamedTuple, TypedDict, TypeVar
@@ -22,6 +21,7 @@ from durable_queue.encryption import Keys, new_key
 from durable_queue.serialization import make_converter
 from durable_queue.testing import advance
 from tests.core.engine.common import HOUR, atomic_only, memory_only
+from tests.core.engine.functions.samples import calls, making, reading
 
 T, U = TypeVar("T"), TypeVar("U")
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
@@ -75,10 +75,20 @@ class LongCode(Code):
     area: int
 
 
-@dataclass
-class Options:
-    retries: int
-    wait: timedelta = HOUR
+class Priority(Enum):
+    LOW = 1
+
+
+class Alarm(Enum):
+    FIRE = 1
+
+
+class Markup(str):
+    __slots__ = ()
+
+
+class Settings(dict):
+    pass
 
 
 class Point(NamedTuple):
@@ -111,15 +121,6 @@ class Basket(TypedDict):
     first: Discounted
 
 
-class TextRow(TypedDict):
-    id: str
-    name: str
-
-
-class PathRow(TypedDict):
-    id: Path
-
-
 class Tree(TypedDict):
     parts: "list[Tree]"
     index: "dict[str, Tree]"
@@ -136,26 +137,6 @@ class Span:
 
 
 SALE = Discounted(100, 30)
-
-
-def making(annotation, value, name="make"):
-    """Return a task function that is declared to return a type, and returns a value or what a function gives."""
-
-    async def make():
-        return value() if callable(value) else value
-
-    make.__annotations__ = {"return": annotation}
-    return task(make, type=name)
-
-
-def reading(annotation):
-    """Return a task function whose parameter has a type, and which returns the repr of its argument."""
-
-    async def read(value):
-        return repr(value)
-
-    read.__annotations__ = {"value": annotation, "return": str}
-    return task(read)
 
 
 @pytest.mark.parametrize("options", [{}, {"encryption": Keys([new_key()])}], ids=["plain", "encrypted"])
@@ -176,7 +157,7 @@ async def test_a_dict_keeps_its_order(result_of, options):
     )
 
     assert list(book.items()) == [
-        ("pages", repr({n: {"z": n, "a": 0} for n in PAGES})),
+        ("pages", repr(defaultdict(dict, {n: {"z": n, "a": 0} for n in PAGES}))),
         ("given", "[('b', {'name': 'b', 'id': 2}), ('a', {'id': 1, 'name': 'a'})]"),
     ]
 
@@ -272,7 +253,7 @@ async def test_subclasses_pass_through_parents_side_by_side(result_of, options):
 
 @atomic_only
 async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of):
-    """S22.16: as its result and as an argument, also inside an object. Another subclass is refused."""
+    """S22.16: as its result and as an argument, also inside an object. It may return another one."""
 
     @task
     async def check(order: Order, row: Row) -> tuple[Box[Order | Seconds], Row]:
@@ -290,27 +271,23 @@ async def test_a_function_may_pass_on_a_subclass_that_it_has_received(result_of)
     call = forward.bind(sale.bind().output, row.bind().output)
 
     assert await result_of(call, check, sale, row) == (Box(SALE), {"id": 1, "name": "a"})
-    with pytest.raises(
-        TaskFailedError, match=r"not its subclass Gift \(in the result of 'replace', which has -> Order"
-    ):
-        await result_of(replace.bind(sale.bind().output), sale)
+    assert await result_of(replace.bind(sale.bind().output), sale) == Gift(100)
 
 
 @memory_only
 @pytest.mark.parametrize(
-    ("returns", "value", "declared", "arrives", "warnings"),
+    ("returns", "value", "declared"),
     [
-        (Tagged[Path], Tagged(Path("a"), "new"), Box[Path], Tagged(Path("a"), "new"), 0),
-        (Tagged[list[Path]], Tagged([Path("a")], "new"), Box[list[Path]], Tagged([Path("a")], "new"), 0),
-        (Labelled[int, Path], Labelled(1, Path("a")), Box[int], Box(1), 1),
-        (dict[LongCode, int], {LongCode(1, 2): 3}, dict[Code, int], {Code(1): 3}, 2),
-        (FileRow, {"id": 1, "name": "a", "path": Path("a")}, Row, {"id": 1, "name": "a"}, 1),
+        (Tagged[Path], Tagged(Path("a"), "new"), Box[Path]),
+        (Tagged[list[Path]], Tagged([Path("a")], "new"), Box[list[Path]]),
+        (Labelled[int, Path], Labelled(1, Path("a")), Box[int]),
+        (dict[LongCode, int], {LongCode(1, 2): 3}, dict[Code, int]),
+        (FileRow, {"id": 1, "name": "a", "path": Path("a")}, Row),
+        (HTTPMethod, HTTPMethod.GET, str),
     ],
 )
-async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
-    result_of, caplog, returns, value, declared, arrives, warnings
-):
-    """S22.16: 0.3.0 ran these programs, with the base class."""
+async def test_passing_on_keeps_what_a_subclass_adds(result_of, returns, value, declared):
+    """S22.16."""
 
     @task
     async def forward(received: declared) -> declared:
@@ -318,74 +295,50 @@ async def test_passing_on_does_not_fail_for_what_a_subclass_adds(
 
     make = making(returns, value)
 
-    assert await result_of(forward.bind(make.bind().output), make) == arrives
-    assert len(caplog.messages) == warnings
-    assert caplog.text.count("is stored without its") == min(warnings, 1)
-
-
-@memory_only
-async def test_only_what_stood_for_a_base_class_is_accepted_afterwards(make_queue):
-    """S22.16."""
-
-    @task
-    async def take(order: Order, gift: Gift, method: HTTPMethod, row: Row) -> None: ...
-
-    sale, row = making(Discounted, SALE, "sale"), making(NamedRow, {"id": 1, "name": "a"}, "row")
-    read = reading(tuple[Order, Any, Row])
-    async with make_queue(tasks=[sale, row, take, read]) as queue:
-        await queue.result(
-            await queue.enqueue(take.bind(sale.bind().output, Gift(5), HTTPMethod.GET, row.bind().output))
-        )
-
-        await queue.enqueue(read.bind((SALE, None, {"id": 1, "name": "b"})))
-        for value in (
-            (Gift(5), None, {"id": 1}),
-            (SALE, HTTPMethod.GET, {"id": 1}),
-            (SALE, None, {"id": 1, "nam": ""}),
-        ):
-            with pytest.raises(PayloadError):
-                await queue.enqueue(read.bind(value))
-
-
-@memory_only
-async def test_a_received_enum_can_be_stored_like_the_text_that_was_declared(result_of, caplog):
-    """S22.16."""
-
-    @task
-    async def describe(method: str) -> dict[str, Any]:
-        return {method: [method]}
-
-    make = making(HTTPMethod, HTTPMethod.GET)
-
-    assert repr(await result_of(describe.bind(make.bind().output), make)) == "{'GET': ['GET']}"
-    assert "HTTPMethod is stored without its class, and comes back as str" in caplog.text
-
-
-@memory_only
-async def test_a_subclass_in_a_result_can_be_enqueued_again(make_queue):
-    """S22.16."""
-    sale, read = making(Discounted, SALE, "sale"), reading(Order)
-    parent = making(Order, lambda: sale.bind().output)
-    async with make_queue(tasks=[sale, parent, read]) as queue:
-        with pytest.raises(PayloadError, match="not its subclass Discounted"):
-            await queue.enqueue(read.bind(SALE))
-        order = await queue.result(await queue.enqueue(parent.bind()))
-
-        assert await queue.result(await queue.enqueue(read.bind(order))) == repr(SALE)
+    assert repr(await result_of(forward.bind(make.bind().output), make)) == repr(value)
 
 
 @memory_only
 @pytest.mark.parametrize(
-    ("stored_as", "arrives", "warnings"),
+    ("declared", "value"),
     [
-        ("shop:Seconds", "shop", 0),
-        ("moved:Hours", "other", 0),
-        ("moved:Seconds", __name__, 1),
-        ("shop:Minutes", __name__, 1),
+        (dict[str, int], Counter("aab")),
+        (dict[str, list[int]], defaultdict(list, a=[1])),
+        (str, Markup("a &amp; b")),
+        (int, HTTPStatus.NOT_FOUND),
+        (float, 3),
+        (float | None, 2**53 + 1),
+        (Sequence[int], [1, 2]),
+        (Sequence[int], (1, 2)),
+        (Sequence[int], range(3)),
+        (tuple[int, int], Point(1, 2)),
+        (date, NOON),
+        (Order, SALE),
+        (Row, {"id": 1, "path": Path("a")}),
+        (str | Path, Path("a")),
     ],
+    ids=str,
 )
-async def test_a_stored_subclass_is_found_by_its_name(
-    make_queue, storage, caplog, stored_as, arrives, warnings
+async def test_a_value_keeps_its_class_under_a_wider_annotation(result_of, declared, value):
+    """S22.13: as an argument and as a result."""
+
+    @task
+    async def both(received: declared) -> declared:
+        calls.append(received)
+        return received
+
+    returned = await result_of(both.bind(value))
+
+    assert [(type(each), repr(each)) for each in (*calls, returned)] == [(type(value), repr(value))] * 2
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("stored_as", "arrives"),
+    [("shop:Seconds", "shop"), ("moved:Hours", "other"), ("moved:Seconds", None), ("shop:Minutes", None)],
+)
+async def test_a_subclass_that_an_earlier_release_has_stored_is_found_by_its_name(
+    make_queue, storage, stored_as, arrives
 ):
     """S22.16: here it has the name of its base class, and of another subclass."""
     subclasses = [type("Seconds", (Seconds,), {"__module__": module}) for module in ("shop", "other")]
@@ -396,152 +349,136 @@ async def test_a_stored_subclass_is_found_by_its_name(
         facts = json.dumps({"class": [stored_as, f"{__name__}:Seconds"]})
         await storage.update(attrs.evolve(record, result_facts=facts))
 
-        assert type(await queue.result(record.id)).__module__ == arrives
-    assert caplog.text.count("is not defined here") == warnings
+        if arrives:
+            assert type(await queue.result(record.id)).__module__ == arrives
+        else:
+            with pytest.raises(PayloadError, match=f"stored as '{stored_as}', which is not defined here"):
+                await queue.result(record.id)
     del subclasses
 
 
-async def test_a_reader_that_lacks_the_function_of_a_subclass_is_warned(make_queue, clock, caplog):
-    """S22.16."""
-    make, read = making(NamedRow, {"id": 1, "name": "a"}), reading(Row)
-    async with make_queue(tasks=[make, read]) as first:
-        task_id = await first.enqueue(read.bind(make.bind().output).options(delay=HOUR))
+async def test_an_output_of_another_type_needs_its_function_where_it_is_read(make_queue, clock):
+    """S22.16: an output of the declared type does not."""
+    sale, code, read = making(Discounted, SALE, "sale"), making(Code, Code(1), "code"), reading(Order)
+    read_code = reading(Code, type="read_code")
+    async with make_queue(tasks=[sale, code, read, read_code]) as first:
+        wider = await first.enqueue(read.bind(sale.bind().output).options(delay=HOUR))
+        alike = await first.enqueue(read_code.bind(code.bind().output).options(delay=HOUR))
         await first.drain()
-    async with make_queue(tasks=[read]) as second:
+    async with make_queue(tasks=[read, read_code]) as second:
         await advance(second, clock, HOUR)
 
-        assert await second.result(task_id) == "{'id': 1}"
-    assert "because 'make' is not registered here" in caplog.text
+        assert await second.result(alike) == repr(Code(1))
+        with pytest.raises(TaskFailedError, match=r"'sale', which is not registered here; add it to tasks="):
+            await second.result(wider)
+        second.register(sale)
+        assert await second.result(await second.retry(wider)) == repr(SALE)
 
 
 @memory_only
 @pytest.mark.parametrize(
-    ("returns", "reads", "said"),
+    ("returns", "reads"),
     [
-        (int, timedelta, "int would be misread as timedelta"),
-        (float | None, timedelta | None, "float would be misread as timedelta"),
-        (Literal[30], timedelta, "would be misread as timedelta"),
-        (timedelta, float, "timedelta would be misread as float"),
-        (timedelta, int | timedelta, "timedelta would be misread as int"),
-        (str, bytes, "str would be misread as bytes"),
-        (Decimal, bytes, "Decimal would be misread as bytes"),
-        (bytes, Path, "bytes would be misread as Path"),
-        (list[bytes], tuple[str, ...], "bytes would come back as a str"),
-        (dict[str, tuple[str, int]], dict[str, tuple[str, timedelta]], "int would be misread as timedelta"),
-        (Seconds, Span, "int would be misread as timedelta"),
-        (dict[str, int], Span, "int would be misread as timedelta"),
+        (int, timedelta),
+        (float | None, timedelta | None),
+        (timedelta, float),
+        (str, bytes),
+        (str, Path),
+        (Path, str),
+        (Priority, Alarm),
+        (Point, Mirrored),
+        (list[int], tuple[int, ...]),
+        (list[Path], list[str]),
+        (dict[int, str], dict[str, Any]),
+        (dict[str, tuple[str, int]], dict[str, tuple[str, timedelta]]),
+        (Seconds, Span),
+        (Seconds, dict[str, Any]),
+        (dict[str, int], Seconds),
     ],
+    ids=str,
 )
-async def test_an_output_that_would_be_misread_is_refused(result_of, returns, reads, said):
+async def test_an_output_of_an_unrelated_type_is_refused(make_queue, returns, reads):
     """S22.9."""
-    make = making(returns, None)
+    make, read = making(returns, None), reading(reads)
+    queue = make_queue(tasks=[make, read])
 
-    with pytest.raises(PayloadError, match=rf"\$\.value: this output's .*{said}"):
-        await result_of(reading(reads).bind(make.bind().output), make)
+    with pytest.raises(PayloadError, match=r"^\$\.value: must be .* so declare the type that it has"):
+        await queue.enqueue(read.bind(make.bind().output))
+    assert await queue.get_tasks() == []
 
 
 @memory_only
 @pytest.mark.parametrize(
-    ("returns", "value", "reads", "arrives"),
+    ("returns", "value", "reads", "said"),
     [
-        (Seconds, Seconds(5), dict[str, Any], {"wait": 5}),
-        (str, "a", Path, Path("a")),
-        (dict[str, Path], {"id": Path("a"), "name": Path("b")}, TextRow, {"id": "a", "name": "b"}),
-        (dict[str, int], {"retries": 3}, Options, Options(3)),
-        (dict[str, Any], {"retries": 3}, Options, Options(3)),
-        (TextRow, {"id": "a", "name": "b"}, PathRow, {"id": Path("a"), "name": "b"}),
-        (int, 5, int | timedelta, 5),
-        (str, "abcd", str | bytes, "abcd"),
-        (int, 5, float, 5.0),
-        (list[Path], [Path("a")], tuple[str, ...], ("a",)),
-        (list[dict[str, int | None]], [{"a": 1}], Any, [{"a": 1}]),
-        (Row, {"id": 1}, dict, {"id": 1}),
-        (Tree, {"parts": [], "index": {}}, Any, {"parts": [], "index": {}}),
-        (Any, {"a": [1.5]}, Any, {"a": [1.5]}),
+        (Any, 30, timedelta, ": must be of type timedelta, not int"),
+        (Literal[30], 30, timedelta, ": must be of type timedelta, not int"),
+        (Any, "a", Path, ": must be of type Path, not str"),
+        (Any, Priority.LOW, Alarm, ": must be of type Alarm, not Priority"),
+        (Any, {"wait": 5}, Seconds, ": must be of type Seconds, not dict"),
+        (Any, [1, "2"], list[int], r"\[1\]: must be "),
+        (int | None, None, int, ": must be "),
+        (str | Path, Path("a"), str, ": must be of type str, not "),
+        (Order, Gift(5), Discounted, ": must be of type Discounted, not Gift"),
+        (Sequence[int], (1,), list[int], r": must be of type list\[int\], not tuple"),
     ],
+    ids=str,
 )
-async def test_a_reader_with_another_annotation_gets_its_value(
-    result_of, caplog, returns, value, reads, arrives
-):
-    """S22.9: nothing is refused or logged."""
+async def test_an_output_whose_value_does_not_fit_fails_its_reader(result_of, returns, value, reads, said):
+    """S22.9: the annotations leave it open."""
     make = making(returns, value)
 
-    assert await result_of(reading(reads).bind(make.bind().output), make) == repr(arrives)
+    with pytest.raises(TaskFailedError, match=rf"of 'read' failed .* PayloadError: \$\.value{said}"):
+        await result_of(reading(reads).bind(make.bind().output), make)
+    assert calls == []
+
+
+@memory_only
+@pytest.mark.parametrize(
+    ("returns", "value", "reads"),
+    [
+        (int, 5, int | timedelta),
+        (timedelta, HOUR, int | timedelta),
+        (str, "abcd", str | bytes),
+        (bytes, b"abc", str | bytes),
+        (date | None, NOON.date(), str | date | None),
+        (int, 2**53 + 1, float),
+        (int, 2**53 + 1, float | None),
+        (list[int], [1], Sequence[float]),
+        (dict[str, list[Path]], {"a": [Path("a")]}, Mapping[str, list[str | Path]]),
+        (Decimal, Decimal("1.5"), Any),
+        (list[bytes], [b"a"], list),
+        (Sequence[int], (1,), Any),
+        (dict[Priority, int], {Priority.LOW: 1}, Any),
+        (list[Seconds | dict[str, int]], [{"z": 1, "wait": 2}, Seconds(3)], Any),
+        (Row, {"id": 1}, dict),
+        (Tree, {"parts": [], "index": {}}, Any),
+        (Any, {"a": (1.5, b"b")}, Any),
+        (Any, HOUR, timedelta),
+        (Any, {"id": 1, "name": "a"}, Row),
+    ],
+    ids=str,
+)
+async def test_a_reader_with_another_annotation_gets_the_value_that_was_returned(
+    result_of, caplog, returns, value, reads
+):
+    """S22.9."""
+    make = making(returns, value)
+
+    assert await result_of(reading(reads).bind(make.bind().output), make) == repr(value)
     assert caplog.text == ""
 
 
 @memory_only
-@pytest.mark.parametrize(
-    ("returns", "value", "reads", "advice"),
-    [
-        (Decimal, Decimal("1.5"), Any, "'value' of 'read' .* annotate it as value: Decimal"),
-        (list[bytes], [b"a"], list, r"'value' of 'read' .* annotate it as value: list\[bytes\]"),
-        (Sequence[int], (1,), Any, r"'value' of 'read' .* annotate it as value: .*Sequence\[int\]"),
-        (Seconds, Seconds(5), dict, "'value' of 'read' .* annotate it as value: Seconds"),
-        (dict[int, str], {1: "a"}, dict[str, Any], r"'value' of 'read' .* as value: dict\[int, str\]"),
-        (Any, b"hello", Any, "result of 'make' .* with -> bytes"),
-        (Any, {"a": (1, "b")}, Any, r"result of 'make' .* with -> dict\[str, tuple\[int, str\]\]"),
-        (Any, 30, timedelta, "result of 'make' .* with -> timedelta"),
-    ],
-)
-async def test_the_log_names_the_annotation_that_a_value_needs(
-    make_queue, caplog, returns, value, reads, advice
-):
-    """Each function gets that warning only once."""
-    make, read = making(returns, value), reading(reads)
+async def test_the_cache_takes_a_value_and_an_output_that_gives_it_as_one_call(make_queue):
+    """S29.1: but not an equal sequence of another class."""
+    paths = [Path("no such file")]
+    make, read = making(list[Path], paths), reading(Sequence[Path], cache="arguments")
     async with make_queue(tasks=[make, read]) as queue:
-        for _ in range(2):
-            await queue.result(await queue.enqueue(read.bind(make.bind().output)))
+        arguments = paths, make.bind().output, tuple(paths)
+        results = [await queue.result(await queue.enqueue(read.bind(each))) for each in arguments]
 
-    [warning] = caplog.messages
-    assert re.search(advice, warning)
-
-
-@memory_only
-@pytest.mark.parametrize(
-    ("value", "reads"),
-    [
-        (LongCode(1, 2), make_dataclass("Other", [("number", int)])),
-        (HTTPStatus.OK, IntEnum("Other", {"BIG": 200})),
-        (Point(1, 2), Mirrored),
-    ],
-)
-async def test_an_output_that_becomes_an_unrelated_class_is_warned_of(result_of, caplog, value, reads):
-    make = making(type(value), value)
-
-    assert reads.__name__ in await result_of(reading(reads).bind(make.bind().output), make)
-    said = f"'read' may get an output of type {type(value).__name__} where it declares {reads.__name__}"
-    warning, *others = caplog.messages
-    assert said in warning
-    assert ["loses a field" in each for each in others] == [True] * isinstance(value, LongCode)
-
-
-@memory_only
-@pytest.mark.parametrize(
-    ("declared", "number", "arrives"),
-    [
-        (float, 2**53, 2.0**53),
-        (float, 2**53 + 1, 2.0**53),
-        (float | None, 2**53 + 1, 2.0**53),
-        (int | float, 2**53 + 1, 2**53 + 1),
-    ],
-)
-async def test_an_integer_that_is_rounded_for_a_float_is_warned_of(
-    result_of, caplog, declared, number, arrives
-):
-    make = making(int, number)
-
-    assert await result_of(reading(declared).bind(make.bind().output), make) == repr(arrives)
-    assert caplog.text.count("a large integer is rounded") == (arrives != number)
-
-
-@memory_only
-async def test_the_annotation_that_is_suggested_for_a_defaultdict_works(result_of, caplog):
-    counts = defaultdict(int, a=1)
-    await result_of(making(Any, counts).bind())
-
-    assert caplog.text.endswith("defaultdict[str, int]\n")
-    assert await result_of(making(defaultdict[str, int], counts).bind()) == counts
+    assert (results, len(calls)) == ([repr(paths), repr(paths), repr(tuple(paths))], 2)
 
 
 @memory_only
@@ -561,35 +498,43 @@ async def test_a_dict_with_a_subclass_output_gets_the_typed_dict_that_keeps_its_
 
 
 @memory_only
-async def test_a_suggested_annotation_can_be_pasted_into_a_script(result_of, caplog):
-    item = make_dataclass("Item", [])
-    item.__module__ = "__main__"
-    await result_of(making(Any, [item()]).bind())
-
-    assert caplog.text.endswith("-> list[Item]\n")
-
-
-@memory_only
 @pytest.mark.parametrize(
-    ("value", "said"),
+    ("declared", "value", "said"),
     [
-        ([Seconds(1)], r"; annotate the parameter as value: list\[.*Seconds\] \(in"),
-        (print, r"is not JSON \(in"),
-        (Namespace(rate=0.1), "Namespace is not JSON; pass its values in a dict or a dataclass, or annotate"),
+        (
+            Any,
+            Namespace(rate=0.1),
+            "Namespace cannot be stored; convert it to a standard type or a dataclass",
+        ),
+        (Any, {"a": 1}.keys(), "dict_keys cannot be stored; convert it"),
+        (dict[str, int], Settings(a=1), "Settings .*; convert it"),
+        (Any, make_dataclass("Local", [])(), "Local is not declared here.* at the top level of a module"),
+        (
+            Seconds,
+            type("Local", (Seconds,), {})(1),
+            "Local is not declared here.* at the top level of a module",
+        ),
     ],
+    ids=["object", "view", "dict subclass", "local class", "local subclass"],
 )
-async def test_a_refused_argument_is_told_the_annotation_that_would_store_it(result_of, value, said):
-    with pytest.raises(PayloadError, match=said):
-        await result_of(reading(Any).bind(value))
+async def test_a_value_that_would_not_come_back_is_refused_with_the_way_out(result_of, declared, value, said):
+    """S22.13: a result fails its task."""
+    with pytest.raises(PayloadError, match=rf"^\$\.value: .*{said}"):
+        await result_of(reading(declared).bind(value))
+    with pytest.raises(TaskFailedError, match=rf"{said}.*in the result of 'make'"):
+        await result_of(making(declared, value).bind())
 
 
 @memory_only
-async def test_a_parent_without_an_annotation_is_warned(result_of, caplog):
+async def test_a_parent_without_an_annotation_passes_on_the_value_of_its_child(result_of):
     price = making(Decimal, Decimal("1.5"), "price")
+    parent = making(Any, lambda: [price.bind().output])
 
-    assert await result_of(making(Any, lambda: [price.bind().output]).bind(), price) == ["1.5"]
-    [warning] = caplog.messages
-    assert re.search(r"result of 'make' .* with -> list\[(decimal\.)?Decimal\]", warning)
+    assert await result_of(parent.bind(), price) == [Decimal("1.5")]
+    assert (
+        await result_of(reading(list[Decimal]).bind(parent.bind().output), parent, price)
+        == "[Decimal('1.5')]"
+    )
 
 
 class Array:
