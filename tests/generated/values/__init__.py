@@ -1,0 +1,1 @@
+"""Sends generated values along every route of a queue, and reads damaged forms of what it has stored."""
