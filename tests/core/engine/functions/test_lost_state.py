@@ -101,6 +101,10 @@ class Lookup:
         return self.data[name]
 
 
+class Settings(dict):
+    pass
+
+
 class Marked:
     __slots__ = ("mark",)
 
@@ -155,6 +159,7 @@ async def passed_through(result_of, declared, value):
         (Order, changed(Order(), is_paid=True), f".is_paid: {LOST}"),
         (Stamped, Stamped(), f".note: {LOST}"),
         (Site, changed(Site(), counts=changed(Counts(), visits=2)), f".counts: {LOST}"),
+        (dict[str, int], changed(Settings(a=1), note="secret"), f".note: {LOST}"),
         (Cart, changed(Cart(), total=2), f".total: {LOST}"),
         (Seat, changed(Seat(1), mark="secret"), f".mark: {LOST}"),
         (Visit, changed(Visit("a"), visits=2), f".visits: {LOST}"),

@@ -149,7 +149,7 @@ async def test_a_cached_function_may_have_a_sentinel_as_a_default(make_queue, ca
     [
         (int | MISSING, OTHER, "must be "),
         (int, MISSING, "must be "),
-        (Any, sentinel("MISSING"), "MISSING is not declared here.* define it once, at the top level"),
+        (Any, sentinel("MISSING"), ".*MISSING is not declared here.* define it once, at the top level"),
     ],
     ids=["another one", "not declared", "a namesake"],
 )

@@ -304,6 +304,7 @@ async def test_passing_on_keeps_what_a_subclass_adds(result_of, returns, value, 
     [
         (dict[str, int], Counter("aab")),
         (dict[str, list[int]], defaultdict(list, a=[1])),
+        (dict[str, int], Settings(a=1)),
         (str, Markup("a &amp; b")),
         (int, HTTPStatus.NOT_FOUND),
         (float, 3),
@@ -507,7 +508,6 @@ async def test_a_dict_with_a_subclass_output_gets_the_typed_dict_that_keeps_its_
             "Namespace cannot be stored; convert it to a standard type or a dataclass",
         ),
         (Any, {"a": 1}.keys(), "dict_keys cannot be stored; convert it"),
-        (dict[str, int], Settings(a=1), "Settings .*; convert it"),
         (Any, make_dataclass("Local", [])(), "Local is not declared here.* at the top level of a module"),
         (
             Seconds,
@@ -515,7 +515,7 @@ async def test_a_dict_with_a_subclass_output_gets_the_typed_dict_that_keeps_its_
             "Local is not declared here.* at the top level of a module",
         ),
     ],
-    ids=["object", "view", "dict subclass", "local class", "local subclass"],
+    ids=["object", "view", "local class", "local subclass"],
 )
 async def test_a_value_that_would_not_come_back_is_refused_with_the_way_out(result_of, declared, value, said):
     """S22.13: a result fails its task."""
