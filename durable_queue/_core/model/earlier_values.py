@@ -30,7 +30,11 @@ from durable_queue._core.util.json_text import JsonText
 from durable_queue._core.util.tags import Tag
 
 _OFFSET = r"[+-]\d\d:\d\d(?::\d\d(?:\.\d{6})?)?"
-_TIME = rf'(\d{{4}}-\d\d-\d\dT)?(\d\d:\d\d:\d\d(?:\.\d{{6}})?(?:{_OFFSET})?)((?:\[[^]["\\]+\])*)(?=\\*"|\Z)'
+_TIME = (
+    rf'(?<![^"])(\d{{4}}-\d\d-\d\dT)?(\d\d:\d\d:\d\d(?:\.\d{{6}})?(?:{_OFFSET})?)'
+    r'((?:\[[^]["\\]+\])*)(?=\\*"|\Z)'
+)
+"""A whole string that has the stored form of a time or a datetime."""
 
 
 def earlier_form(text: str | None, facts: str | None) -> tuple[JsonText | None, str | None]:

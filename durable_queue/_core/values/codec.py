@@ -16,8 +16,6 @@ from durable_queue._core.values.annotations import has_fields, origin_of, type_n
 from durable_queue._core.values.converter import Converter, configure, read_path, scalar_fields, write_path
 from durable_queue._core.values.hooks import mismatch
 from durable_queue._core.values.passage import Dropping, dropping
-from durable_queue._core.values.pydantic import is_old_model
-from durable_queue._core.values.pydantic_hooks import old_model_advice
 from durable_queue._core.values.round_trip import has_only_fields
 from durable_queue._core.values.texts import Texts, undeclared, write_undeclared
 
@@ -132,11 +130,9 @@ class ClassCodec[T]:
     def __init__(self, converter: cattrs.Converter, task_class: type[T]) -> None:
         if not isinstance(task_class, type):
             raise TypeError(f"a task class must be a class, not {type(task_class).__name__}")
-        if is_old_model(task_class):
-            raise TypeError(old_model_advice(task_class))
         if not has_fields(task_class):
             raise TypeError(
-                f"{task_class.__qualname__} must be an attrs class, a dataclass or a pydantic model "
+                f"{task_class.__qualname__} must be an attrs class, a dataclass or a model of pydantic 2 "
                 "to be stored as a task"
             )
         self.task_class = task_class

@@ -229,21 +229,13 @@ class _Form(NamedTuple):
     min_size: Callable[[Any], int] = lambda _: len("00:00:00")
 
 
-def _read_instant(kind: Any, text: str) -> Any:
-    # Not the name `datetime`, which freezegun replaces by a subclass.
-    real = next(base for base in reversed(kind.__mro__) if hasattr(base, "combine"))
+def _read_instant(real: type, kind: Any, text: str) -> Any:
     instant = read_time(real, text)
     if len(text) <= len("2030-01-31"):
         # Python would make it midnight.
         raise Refusal("must be a date with a time, not only a date")
     # `combine` gives a pendulum object its own tzinfo class; without it, arithmetic drops the time zone.
     return instant if kind is real else kind.combine(instant.date(), instant.timetz())
-
-
-def _read_date(kind: Any, text: str) -> Any:
-    if text.startswith("T", len("2030-01-31")):
-        raise Refusal("must be a date, not a datetime; use .date(), or declare a datetime")
-    return kind.fromisoformat(text)
 
 
 def write_path(path: PurePath) -> str:
@@ -273,9 +265,10 @@ _FORMS: dict[type, _Form] = {
     Decimal: _BY_CLASS,
     PurePath: _PATH,
     Path: _PATH,
-    date: _Form(lambda value: value.isoformat(), _read_date),
+    date: _Form(lambda value: value.isoformat(), lambda kind, text: kind.fromisoformat(text)),
     time: _Form(write_time, read_time),
-    datetime: _Form(write_time, _read_instant),
+    # The class is bound now, because freezegun replaces the name by a subclass.
+    datetime: _Form(write_time, partial(_read_instant, datetime)),
     timedelta: _Form(
         lambda value: timedelta.__floordiv__(value, _MICROSECOND),
         lambda kind, micros: kind(microseconds=micros),

@@ -128,6 +128,7 @@ def wrong_type(value: Any, declared: Any, target: str | None = None, path: str =
     return None
 
 
+@cached
 def may_fit(made: Any, read: Any, depth: int = 0) -> bool:
     """Whether a function that returns `made` can return a value of the type `read`. In doubt, it can."""
     # That both admit None does not relate two types.
@@ -181,6 +182,7 @@ def _is_stored_as_array(kind: Any) -> bool:
     return is_array(kind) or is_named_tuple(kind)
 
 
+@cached
 def reads_alike(made: Any, read: Any) -> bool:
     """Whether the annotation `read` gives back what `made` has written, or refuses it, but converts nothing.
 

@@ -36,16 +36,14 @@ class Passage:
 
     Attributes:
         exact: the fact ``exact``, once a read hook has needed it; otherwise None.
-        has_unions: whether a write hook has met a union for which `tags_unions` would make a difference.
     """
 
-    __slots__ = ("_objects", "exact", "has_unions", "is_exact", "tags_unions")
+    __slots__ = ("_objects", "exact", "is_exact", "tags_unions")
 
     def __init__(self, *, is_exact: bool, tags_unions: bool = False) -> None:
         self.is_exact = is_exact
         self.tags_unions = tags_unions
         self.exact: list[str] | None = None
-        self.has_unions = False
         # By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again.
         self._objects: dict[int, tuple[object, Facts]] = {}
 
@@ -110,7 +108,4 @@ def reads_exactly(*details: str) -> bool:
 
 def tags_unions() -> bool:
     """Whether the write hook of a union is to pass its value on, so that the value gets a tag."""
-    if (current := passage.get()) is None:
-        return False
-    current.has_unions = True
-    return current.tags_unions
+    return (current := passage.get()) is not None and current.tags_unions

@@ -22,11 +22,6 @@ def is_model(kind: Any) -> bool:
     return is_of(kind, "BaseModel") and hasattr(kind, "__pydantic_validator__")
 
 
-def is_old_model(kind: Any) -> bool:
-    """Whether a type is a model of pydantic 1."""
-    return is_of(kind, "BaseModel") and not is_model(kind)
-
-
 def is_root_model(kind: Any) -> bool:
     return is_of(kind, "RootModel")
 

@@ -3,14 +3,14 @@
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
-from typing import Any, NoReturn, get_args
+from typing import Any, get_args
 
 import cattrs
 
 from durable_queue._core.util import json_text
-from durable_queue._core.values.annotations import aliased, origin_of, type_name
+from durable_queue._core.values.annotations import aliased, origin_of
 from durable_queue._core.values.hooks import Read, Refusal, Write, is_built
-from durable_queue._core.values.pydantic import is_of, is_old_model, loaded, marks
+from durable_queue._core.values.pydantic import is_of, loaded, marks
 
 PARSERS = ("BeforeValidator", "PlainValidator", "WrapValidator")
 """Metadata that may expect other input than a value of the annotated type."""
@@ -38,10 +38,6 @@ def first_problem(error: Any) -> tuple[tuple[Any, ...], Refusal]:
     first = error.errors()[0]
     reason = "is missing" if first["type"] == "missing" else f"is refused by pydantic ({first['type']})"
     return first["loc"], Refusal(reason)
-
-
-def old_model_advice(kind: Any) -> str:
-    return f"{type_name(kind)} is a model of pydantic 1, and only those of pydantic 2 can be stored"
 
 
 def _validated(validate: Callable[..., Any], value: Any, **options: Any) -> Any:
@@ -136,23 +132,11 @@ def _secret_writer(kind: Any, converter: cattrs.Converter) -> Write:
     return lambda value: hook(value.get_secret_value()) if type(value) is origin_of(kind) else value
 
 
-def _old_model(kind: Any, _: Any) -> NoReturn:
-    raise TypeError(old_model_advice(kind))
-
-
-def _old_model_writer(kind: Any, _: Any) -> Write:
-    def refuse(_: Any) -> NoReturn:
-        raise Refusal(old_model_advice(kind))
-
-    return refuse
-
-
 FALLBACKS = ((_has_schema, _by_schema, _by_schema_writer),)
 """A type predicate and the factories of its read and write hooks, for types that no other hook takes."""
 
 HOOKS = (
     (_is_marked, _marked, _marked_writer),
     (_is_secret, _secret, _secret_writer),
-    (is_old_model, _old_model, _old_model_writer),
 )
 """The same, for types that other hooks would take too."""

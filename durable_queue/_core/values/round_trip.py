@@ -5,7 +5,7 @@ part would be slow in Python. So the comparison goes level by level, and takes a
 """
 
 import re
-from collections import ChainMap, OrderedDict, deque
+from collections import ChainMap, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, time
@@ -292,29 +292,18 @@ def _parts_of_models(ours: _Values, theirs: _Values) -> tuple[_Values, _Values]:
 
 
 def _keys_and_values(ours: _Values, theirs: _Values) -> tuple[_Values, _Values]:
-    keys, twins = _elements(ours, theirs)
-    if keys != twins and not isinstance(ours[0], OrderedDict):
-        # A hook or a validator of the application has changed the order, which is no part of a dict's value.
-        theirs = [
-            {key: other[key] for key in _twins_of(one, other)}
-            for one, other in zip(ours, theirs, strict=True)
-        ]
-        twins = list(chain.from_iterable(theirs))
-    values, others = _elements(map(_values_of, ours), map(_values_of, theirs))
-    return keys + values, twins + others
-
-
-def _twins_of(ours: Iterable[Any], theirs: Iterable[Any]) -> _Values:
-    """Return the keys or members of `theirs` in the order of the equal ones in `ours`; without those, as they are."""
-    twins = {each: each for each in theirs}
-    return list(map(twins.get, ours)) if all(each in twins for each in ours) else list(twins)
+    return _elements(chain(ours, map(_values_of, ours)), chain(theirs, map(_values_of, theirs)))
 
 
 def _members_of_sets(ours: _Values, theirs: _Values) -> tuple[_Values, _Values]:
     members: _Values = []
     twins: _Values = []
     for one, other in zip(ours, theirs, strict=True):
-        # NaN and an object without ``==`` are equal to no other, but they look alike.
-        members += one if one == other else sorted(one, key=_look_of)
-        twins += _twins_of(one, other) if one == other else sorted(other, key=_look_of)
+        if one == other:
+            members += one
+            twins += map({each: each for each in other}.get, one)
+        else:
+            # NaN and an object without ``==`` are equal to no other, but they look alike.
+            members += sorted(one, key=_look_of)
+            twins += sorted(other, key=_look_of)
     return members, twins

@@ -49,9 +49,8 @@ class Texts:
 
     def write(self, value: object) -> tuple[JsonText, Facts]:
         """Return the text of a value and the facts about it; PayloadError if it would not come back the same."""
-        first = Passage(is_exact=True)
-        text, facts, problem = self._try_to_write(value, first)
-        if problem and first.has_unions:
+        text, facts, problem = self._try_to_write(value, Passage(is_exact=True))
+        if problem:
             text, facts, left = self._try_to_write(value, Passage(is_exact=True, tags_unions=True))
             problem = left and problem
         if problem:

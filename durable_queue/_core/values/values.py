@@ -39,7 +39,7 @@ from durable_queue._core.values.annotations import (
     value_type,
 )
 from durable_queue._core.values.codec import ClassCodec
-from durable_queue._core.values.fitting import fits, may_fit, reads_alike, wrong_class, wrong_type
+from durable_queue._core.values.fitting import fits, wrong_class, wrong_type
 from durable_queue._core.values.hooks import Inside, check_dropped
 from durable_queue._core.values.passage import Dropping, dropping
 from durable_queue._core.values.round_trip import Comparison
@@ -105,18 +105,11 @@ def _unwrapped(error: PayloadError) -> PayloadError:
 
 
 class ValueCodecs:
-    """The codecs of one converter, each made once.
-
-    Attributes:
-        may_fit: see `fitting.may_fit`.
-        reads_alike: see `fitting.reads_alike`.
-    """
+    """The codecs of one converter, each made once."""
 
     def __init__(self, converter: cattrs.Converter) -> None:
         self.converter = converter
         self._codec_of = cached(partial(ValueCodec, converter))
-        self.may_fit = cached(may_fit)
-        self.reads_alike = cached(reads_alike)
 
     def of(self, annotation: Any) -> ValueCodec:
         """Return the codec of a type; TypeError if it cannot be stored."""

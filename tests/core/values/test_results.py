@@ -74,7 +74,10 @@ def test_a_result_is_json_or_has_a_tag_and_comes_back(value, text):
         (sys.stdout.__class__, r"^\$: a value of type type cannot be stored; "),
         ([10**5000], r"^\$\[0\]: an int of more than 640 digits cannot be stored$"),
         ("\ud800", r"^\$: a string with a lone surrogate cannot be stored$"),
-        (task_with(int)(1), r"^\$: Task is not declared here.* at the top level of a module$"),
+        (
+            task_with(int)(1),
+            r"^\$: a value of type Task is not declared here.* at the top level of a module$",
+        ),
         (RING, r"nested deeper than 100 levels$"),
         (Bill(Money(1)), r"^\$\.total: a value of type Money cannot be stored; "),
     ],

@@ -161,8 +161,8 @@ def test_an_equality_that_raises_is_a_payload_error(monkeypatch):
 @pytest.mark.parametrize(
     ("task_class", "message"),
     [
-        (Money, "Money must be an attrs class, a dataclass or a pydantic model to be stored as a task"),
-        (dict, "dict must be an attrs class, a dataclass or a pydantic model to be stored as a task"),
+        (Money, "Money must be an attrs class, a dataclass or a model of pydantic 2 to be stored as a task"),
+        (dict, "dict must be an attrs class, a dataclass or a model of pydantic 2 to be stored as a task"),
         (Point(1), "a task class must be a class, not Point"),
         (Bill, "Bill has a field that cannot be stored: .*Money.*register a hook on the converter"),
     ],

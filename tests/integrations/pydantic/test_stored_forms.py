@@ -285,9 +285,8 @@ def test_a_pydantic_dataclass_is_stored_as_a_plain_one(number):
 def test_a_model_of_pydantic_1_is_refused():
     """S2.2, S5.1: as a task class, a field and a result."""
     old = pytest.importorskip("pydantic.v1").create_model("Old")
-    advice = "Old is a model of pydantic 1, and only those of pydantic 2 can be stored"
 
-    for kind in (old, holder(list[old])):
-        with pytest.raises(TypeError, match=advice):
+    for kind, said in (old, "a model of pydantic 2"), (holder(list[old]), "Unsupported type: .*Old"):
+        with pytest.raises(TypeError, match=said):
             codec_of(kind)
-    assert refusal(encode_result, make_converter(), [old()]).reason == advice
+    assert "Old cannot be stored" in refusal(encode_result, make_converter(), [old()]).reason

@@ -9,6 +9,7 @@ from typing import Any, get_args
 
 import attrs
 
+from durable_queue._core.engine.registry.field_order import in_field_order
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.errors import PayloadError
 from durable_queue._core.model.earlier_values import earlier_form
@@ -30,7 +31,6 @@ from durable_queue._core.values.annotations import (
     value_type,
 )
 from durable_queue._core.values.earlier_releases import cached_narrowed, name_in_facts
-from durable_queue._core.values.field_order import in_field_order
 from durable_queue._core.values.functions import FunctionCodec
 from durable_queue._core.values.values import holds
 

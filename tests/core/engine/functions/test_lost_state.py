@@ -121,13 +121,6 @@ class Ticket:
         return uuid.uuid4()
 
 
-@attrs.define
-class Visit(Counts):
-    """Its field is a slot, and its base class gives it a `__dict__` too."""
-
-    url: str
-
-
 def changed(value, **attributes):
     for name, attribute in attributes.items():
         setattr(value, name, attribute)
@@ -162,7 +155,6 @@ async def passed_through(result_of, declared, value):
         (dict[str, int], changed(Settings(a=1), note="secret"), f".note: {LOST}"),
         (Cart, changed(Cart(), total=2), f".total: {LOST}"),
         (Seat, changed(Seat(1), mark="secret"), f".mark: {LOST}"),
-        (Visit, changed(Visit("a"), visits=2), f".visits: {LOST}"),
     ],
 )
 async def test_a_value_that_would_lose_state_is_refused(result_of, declared, value, said):
