@@ -17,7 +17,18 @@ from typing import Any, NamedTuple
 
 import attrs
 
-from tests.generated.model.plans import DEFAULT, FUNCTIONS, PAUSES, RERUN, SECRET, Node, Plan, Use, nested
+from tests.generated.model.plans import (
+    DEFAULT,
+    FUNCTIONS,
+    PAUSES,
+    RERUN,
+    SECRET,
+    Node,
+    Note,
+    Plan,
+    Use,
+    nested,
+)
 
 ACTIVE = ("pending", "waiting", "running", "retryScheduled")
 REOPENABLE = ("failed", "cancelled")
@@ -124,7 +135,7 @@ class Item:
     references: tuple[str | None, ...] = ()
     reference: int | None = None
     result: Any = None
-    steps: Mapping[str, str] = attrs.Factory(dict)
+    steps: Mapping[str, Note] = attrs.Factory(dict)
     steps_used: tuple[str, ...] = ()
     reason: str | None = None
     is_unstorable: bool = False
@@ -993,7 +1004,7 @@ class Oracle:
         if item.status != "running":
             return False
         if succeeded:
-            item.result = f"{SECRET} reported"
+            item.result = Note(f"{SECRET} reported")
             self._end(item, "completed")
         elif pause:
             self._fail(item, "RetryAfter", self._begin_pause(item, pause))
@@ -1031,7 +1042,7 @@ class Oracle:
                 return
         item.reference = reference
         if how == "return":
-            item.result = f"{SECRET} of {item.id} in attempt {item.attempts}"
+            item.result = Note(f"{SECRET} of {item.id} in attempt {item.attempts}")
             if item.asked_to_stop:
                 self._end_dependents(item)
             self._end(item, "completed")
@@ -1101,7 +1112,7 @@ class Oracle:
         item.references += (None if item.was_set_back else f"{item.id}:{item.attempts}",)
         return len(item.references) - 1
 
-    def step(self, task_id: str, name: str, value: str | None) -> str:
+    def step(self, task_id: str, name: str, value: Note | None) -> Note | str:
         """S20.1: return the answer to a step whose function returns a value, or raises without one."""
         item = self.items[task_id]
         if name in item.steps_used:
@@ -1113,7 +1124,7 @@ class Oracle:
         item.steps_used += (name,)
         return item.steps[name]
 
-    def dependency_results(self, task_id: str) -> dict[str, str | None] | str:
+    def dependency_results(self, task_id: str) -> dict[str, Any] | str:
         """S5.8."""
         item = self.items[task_id]
         if item.node.policy != "run" and None in map(self._state, item.own_dependencies):

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from hashlib import blake2b
 from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
 
 import attrs
 
@@ -141,7 +142,30 @@ class Plan:
 
 def nested(values: Sequence[Any]) -> Any:
     """Return the argument or result that holds some values: one alone, or several at different depths."""
-    return values[0] if len(values) == 1 else [*values[:1], {"others": list(values[1:])}]
+    return values[0] if len(values) == 1 else [*values[:1], {"others": tuple(values[1:])}]
+
+
+@attrs.frozen
+class Note:
+    """A result or a step, of a class that no annotation declares. With ``==`` alone, each field shows a change.
+
+    Attributes:
+        at: occurs twice in its zone, and so is equal to no time in another zone.
+        size: no float is equal to it.
+    """
+
+    text: str
+    at: datetime = datetime(2030, 10, 27, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+    size: float = 2**53 + 1
+
+
+def plain(value: Any) -> Any:
+    """Return a result as a record shows it."""
+    if isinstance(value, Note):
+        return attrs.asdict(value) | {"at": "2030-10-27T02:30:00.000000+02:00[Europe/Berlin]"}
+    if isinstance(value, dict):
+        return {key: plain(member) for key, member in value.items()}
+    return list(map(plain, value)) if isinstance(value, list | tuple) else value
 
 
 def secret_of(task: Any) -> str:

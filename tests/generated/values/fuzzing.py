@@ -219,7 +219,7 @@ class Fuzzer:
             read()
             is_read = True
         except PayloadError as error:
-            found += ["runs out of memory"] if "MemoryError" in str(error) else []
+            found += ["runs out of memory"] if "MemoryError)" in str(error) else []
         except BaseException as error:
             self._effects = None
             if isinstance(error, KeyboardInterrupt):
@@ -270,6 +270,9 @@ def fuzz(seed, libraries, *, seconds=None, cases=None):
     """Try a mutation and some names in turn, for a time or a number of cases, and return the fuzzer."""
     fuzzer = Fuzzer(seed, libraries, samples=25 if seconds is None else 200)
     names = fuzzer.names()
+    if seconds:
+        # The traps and the classes first, so that a minute is enough for them.
+        names.sort(key=lambda one: one[0] not in traps.NAMES and not issubclass(type(one[1]), type))
     fuzzer.counts["known names"] = len(names)
     left, end = iter(names), time.monotonic() + (seconds or float("inf"))
     for _ in itertools.islice(itertools.count(), cases):

@@ -98,6 +98,16 @@ def unchanged(one: Leaf) -> Leaf:
     return one
 
 
+@task
+def shown(size: float, anything):
+    return repr((size, anything)), anything
+
+
+@task
+def showing(size: float, anything):
+    return shown.bind(size, (shown.bind(size, anything).output,)).output
+
+
 def telling(function):
     @functools.wraps(function)
     def wrapper(*args, **kwargs):
@@ -155,6 +165,7 @@ def waiting_parent(file: str) -> Leaf:
 
 ALL = [leaf, join, tree, describe, spawning, chain, misplaced, marking]
 ALL += [named, told, keyword_parent, dropping, raising, marking_with, unchanged, waiting_parent]
+ALL += [shown, showing]
 
 
 class UnpicklableError(Exception):

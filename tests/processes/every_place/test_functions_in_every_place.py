@@ -1,6 +1,7 @@
 """Task functions, their outputs and what they spawn behave the same wherever they run."""
 
-from datetime import date
+from datetime import date, datetime
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -95,6 +96,16 @@ def test_a_subclass_is_passed_on(place, run):
     root = run(functions.unchanged.bind(functions.named.bind("a").output))
 
     assert place.queue.result(root.id) == functions.NamedLeaf(set(), "a")
+
+
+def test_values_keep_their_class_and_state_as_arguments_outputs_and_results(place, run):
+    """S22.16."""
+    at = datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
+    anything = {(1, 2): at, "leaf": functions.Leaf({at.date()})}
+
+    root = run(functions.showing.bind(3, anything))
+
+    assert repr(place.queue.result(root.id)) == repr(functions.shown(3, (functions.shown(3, anything),)))
 
 
 def test_the_queue_logs_a_dropped_output(run, caplog):
