@@ -9,7 +9,6 @@ import re
 import traceback
 from collections import Counter
 from dataclasses import is_dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,44 +17,9 @@ import attrs
 import durable_queue
 from durable_queue import PayloadError, TaskFailedError, TaskStatus
 from tests.generated.plain_calls import prelude, runs
-from tests.generated.plain_calls.programs import MESSAGE, RAISE, Program, Value
+from tests.generated.plain_calls.programs import MESSAGE, RAISE, Program
 
 # The table
-
-
-def became_json_with_a_warning(program, where, got, warned):
-    """On its way the value lacked an annotation, and the log names the function that needs one."""
-    if where in program.untyped_slots and not is_json_in(where[1], got):
-        return False
-    return where in program.slots and bool(program.slots[where].untyped & warned)
-
-
-def escaped_refusal_with_a_warning(program, warnings):
-    """An output that would be misread also fits the parameter that a wrapper supplies, and the log says so."""
-    about_wrappers = (one for one in warnings if "does not fit the parameters of its wrapper" in one)
-    return any("would be misread" in one and _functions_in(one, program) for one in about_wrappers)
-
-
-def is_same_instant_in_utc(plain, got):
-    """A datetime loses its time zone."""
-    return type(plain) is type(got) is datetime and got == plain and got.tzinfo == UTC
-
-
-def may_have_another_date_in_utc(program):
-    """The log warns of such a datetime. Only one of those that are drawn has an offset."""
-    return "T04:05+05:45" in program.body
-
-
-def is_of_declared_class(plain, got, value):
-    """A value of another class was drawn for this one. Their contents are still compared."""
-    given, declared = type(plain).__name__, type(got).__name__
-    # What was given for an int may be passed on for a float.
-    return (given, declared) in value.equals or {(given, "int"), ("int", declared)} <= value.equals
-
-
-def is_enum_as_int(program, where, change):
-    """An `IntEnum` that a parent has declared as an int arrives as the equal int where nothing is declared."""
-    return change == "Level arrives as int" and where in program.untyped_slots
 
 
 def in_any_order(items):
@@ -71,19 +35,6 @@ def may_run_despite_failure(name, program, plain_calls):
 # Values
 
 
-def is_json(value):
-    if type(value) is dict:
-        return all(type(key) is str and is_json(item) for key, item in value.items())
-    if type(value) is list:
-        return all(map(is_json, value))
-    return value is None or type(value) in (str, int, float, bool) or type(value).__module__ == "numpy"
-
-
-def is_json_in(slot, value):
-    """Whether the value of a parameter or result is JSON; the tuple of ``*rest`` is Python's own."""
-    return is_json(list(value or ()) if slot == "rest" else value)
-
-
 def _parts(value):
     """Return what a value consists of, by name or position; None if it has no parts."""
     if isinstance(value, dict):
@@ -97,18 +48,13 @@ def _parts(value):
     return vars(value) if is_dataclass(value) else None
 
 
-def _are_equal(one, other):
-    return one == other or str(one) == str(other) == "nan"
-
-
-def _changes(plain, got, value):
+def _changes(plain, got):
     """Yield each way in which `got` is not `plain`."""
     ours, theirs = _parts(plain), _parts(got)
-    if type(plain) is not type(got) and not is_of_declared_class(plain, got, value):
+    if type(plain) is not type(got):
         yield f"{type(plain).__name__} arrives as {type(got).__name__}"
     elif ours is None:
-        is_same = repr(plain) == repr(got) if type(plain) is type(got) else _are_equal(plain, got)
-        if not is_same and not is_same_instant_in_utc(plain, got):
+        if repr(plain) != repr(got):
             yield f"another {type(plain).__name__}"
     elif in_any_order(map(repr, ours)) != in_any_order(map(repr, theirs)):
         yield f"other keys or another length of a {type(plain).__name__}"
@@ -120,7 +66,7 @@ def _changes(plain, got, value):
         # By the repr, because a key may be NaN.
         twins = {repr(key): part for key, part in theirs.items()}
         for key, part in ours.items():
-            yield from _changes(part, twins[repr(key)], value)
+            yield from _changes(part, twins[repr(key)])
 
 
 # Runs
@@ -128,28 +74,6 @@ def _changes(plain, got, value):
 
 def _functions_in(text, program):
     return set(re.findall(r"\bf\d+_\d+\b", text)) & set(program.names)
-
-
-def _needing_annotations(program, plain, plain_calls):
-    """Return the functions that have a parameter or result without a type, and a value there that is not JSON."""
-    found = set(program.misread)
-    for name, slot in program.untyped_slots:
-        value = plain.module.RESULTS.get(name) if slot == "return" else plain_calls.get(name, {}).get(slot)
-        # A list that was given for a Sequence goes on as a tuple.
-        is_tuple = ("list", "tuple") in program.slots[name, slot].equals
-        if is_tuple or not is_json_in(slot, value):
-            found.add(name)
-    return found
-
-
-def _is_about_declared_type(warning, program):
-    """Whether a warning names a type that is not JSON in a return annotation, though the value may be an empty list."""
-    found = re.search(r"value of type (?:[\w.]+\.)?(\w+)", warning)
-    if found is None or found[1] in ("str", "bool", "None", "list", "dict"):
-        return False
-    kind = rf"\[{found[1]}, " if found[1] in ("int", "float") else rf"\b{found[1]}\b"
-    has_no_type = _functions_in(warning, program) & {name for name, _ in program.untyped_slots}
-    return bool(has_no_type and re.search(rf"\) -> .*{kind}", program.body))
 
 
 def _refusal(run):
@@ -186,37 +110,14 @@ def _faults_of_error(run, leaf, encrypted):
 
 def _differences(program, plain, queued, encrypted):
     """Yield the kind and the details of each difference that the table does not allow."""
-    if program.is_refusable and escaped_refusal_with_a_warning(program, queued.warnings):
-        # The misread value may reach any later call, so the whole program goes unchecked.
-        return
     plain_calls, seen = dict(plain.module.journal.read()), list(queued.module.journal.read())
     calls, refusal = dict(seen), _refusal(queued)
-    needy, warned = _needing_annotations(program, plain, plain_calls), set()
-    for warning in queued.warnings:
-        named = _functions_in(warning, program)
-        if "annotat" in warning.lower():
-            warned |= named & needy
-            if (
-                named
-                and not named & needy
-                and refusal is None
-                and not _is_about_declared_type(warning, program)
-            ):
-                yield "a warning about annotations without a reason", warning
-        elif "arrives in UTC" in warning:
-            if named and not may_have_another_date_in_utc(program):
-                yield "a warning about time zones without a reason", warning
-        elif named and not any(record.last_failure for record in queued.records):
-            yield "another warning", warning
+    if not any(record.last_failure for record in queued.records):
+        yield from (("a warning", one) for one in queued.warnings if _functions_in(one, program))
 
     def compare(where, ours, theirs):
-        value = program.slots.get(where, Value(""))
-        if not became_json_with_a_warning(program, where, theirs, warned):
-            for change in _changes(ours, theirs, value):
-                if is_enum_as_int(program, where, change):
-                    continue
-                kind = "a value without a type changes in silence" if value.untyped & needy else change
-                yield kind, f"{where}: {ours!r} became {theirs!r}"
+        for change in _changes(ours, theirs):
+            yield change, f"{where}: {ours!r} became {theirs!r}"
 
     for name, count in Counter(name for name, _ in seen).items():
         if count > 1 or not (name in plain_calls or may_run_despite_failure(name, program, plain_calls)):

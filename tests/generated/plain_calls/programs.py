@@ -60,9 +60,8 @@ class Program:
         libraries: which of `IMPORTS` it may use.
 
     Attributes:
-        slots: for a function and a parameter or "return", or for a decorator and a position or keyword, the value.
+        slots: for a function and a parameter or "return", the value.
         untyped_slots: those of functions that have no annotation, or one that says nothing.
-        misread: the functions that lack an annotation on the way of an output to another declared type.
         raising_leaf: the name of the function that raises, if one does.
         blocked: the functions whose arguments need that one.
         is_refusable: whether something was drawn that the queue may refuse.
@@ -71,7 +70,7 @@ class Program:
     def __init__(self, seed, style, libraries=()):
         self.seed, self.style, self.libraries = seed, style, libraries
         self.slots, self.untyped_slots, self.blocked, self.is_refusable = {}, set(), set(), False
-        self.names, self.misread, self._tasks, self._lines = [], set(), [], []
+        self.names, self._tasks, self._lines = [], [], []
         self._chance = chance = random.Random(seed)
         # Flaws are kept apart, so that a refusal or a failure does not hide what the other programs would show.
         self._flaw = chance.choice(
@@ -180,7 +179,6 @@ class Program:
         # Without an annotation even a JSON value can be misread, and the text of a datetime is not that of a date.
         untyped = {name for name in self.names[first:] if (name, "return") in self.untyped_slots}
         misread = untyped if "misread" in marks else set()
-        self.misread |= misread
         call = joined(call.text, [call], untyped=misread, equals=equals, marks=marks)
         self.is_refusable |= bool(call.untyped) and "datetime" in call.marks
         is_plain = self.style == "plain"
@@ -201,8 +199,6 @@ class Program:
         if not (self._maybe(0.35) and (is_harmless or is_changed or self._dares(0.5))):
             return str(kind)
         self.untyped_slots.add((name, slot))
-        if "misread" in value.marks:
-            self.misread.add(name)
         if not is_harmless:
             self.slots[name, slot] = joined(slot, values, untyped=[name])
             self.is_refusable |= not value.is_json or "datetime" in value.marks
@@ -278,8 +274,6 @@ class Program:
         annotation = self._slot(name, "return", kind, [body])
         is_method = self._maybe(0.15)
         self._write(name, signature, f" -> {annotation}" if annotation else "", last, is_method)
-        for key, value in arguments.items():
-            self.slots[f"@{name}", key + is_method if isinstance(key, int) else key] = value
         given = ", ".join(f"{key}=" * isinstance(key, str) + value.text for key, value in arguments.items())
         text = f"{self._tasks[-1]}{'.bind' * (self.style != 'plain')}({given})"
         return joined(text, [self.slots[name, "return"]], marks=["raises"] * is_blocked)._replace(
