@@ -271,7 +271,7 @@ def fuzz(seed, libraries, *, seconds=None, cases=None):
     fuzzer = Fuzzer(seed, libraries, samples=25 if seconds is None else 200)
     names = fuzzer.names()
     if seconds:
-        # The traps and the classes first, so that a minute is enough for them.
+        # The traps and the classes first, because a short run does not reach every name.
         names.sort(key=lambda one: one[0] not in traps.NAMES and not issubclass(type(one[1]), type))
     fuzzer.counts["known names"] = len(names)
     left, end = iter(names), time.monotonic() + (seconds or float("inf"))
