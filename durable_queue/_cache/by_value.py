@@ -46,6 +46,11 @@ def known_result(registry: Registry, task: StoredTask, result: Result) -> KnownR
     return KnownResult(registry.decode_result(task.type, text, result.result_facts), len(text or ""))
 
 
+def why_unreadable(error: Exception) -> str:
+    """Return what may be said of the error of reading a result. Any other text might have a value in it."""
+    return str(error.__cause__ or error) if isinstance(error, PayloadError) else type(error).__name__
+
+
 def add_entry(tx: Transaction, name: str, task: StoredTask) -> None:
     """Have the write that completes a task store its result under a name. Any other record gets no entry."""
     if task.status is TaskStatus.COMPLETED:
@@ -86,7 +91,7 @@ class ByValue:
         try:
             self._registry.decode_result(task.type, text, result.result_facts)
         except Exception as error:
-            why = "does not fit the return annotation. Restore the annotation, or"
+            why = f"cannot be read ({why_unreadable(error)}). Mend that, or"
             raise self._unusable(task, why) from error
         facts = result.facts_for(self._registry.types[task.type].returns)
         return Completed(result_text=text, result_facts=facts, skipped=True)
@@ -197,20 +202,15 @@ class ByValue:
             stored = await self._storage.get_entries(UnderEveryKey(names))
             return {name: entry for name, entry in stored.items() if with_empty or entry.text != EMPTY}
 
-        # An attempt asks for one call, and mostly misses. Many calls mostly hit, and then need no other names.
-        found = await read(call.name for call in calls) if len(calls) > 1 else {}
-        others = [
-            (call, call.other_names(self._registry.types[call.task.type]))
-            for call in calls
-            if call.name not in found
-        ]
-        wanted = [
-            name for call, names in others for name in (names if len(calls) > 1 else [call.name, *names])
-        ]
-        stored = await read(wanted) if wanted else {}
+        types, found = self._registry.types, {}
+        if len(calls) > 1:
+            # Many calls mostly hit, and then need no other names. The one call of an attempt mostly misses.
+            found = await read(call.name for call in calls)
+        others = [(call, call.other_names(types[call.task.type])) for call in calls if call.name not in found]
+        stored = await read(name for call, names in others for name in [call.name, *names]) if others else {}
         for call, versions in others:
             if name := next(filter(stored.__contains__, [call.name, *versions]), None):
-                is_current = versions.get(name) == self._registry.types[call.task.type].version
+                is_current = versions.get(name) == types[call.task.type].version
                 found[call.name] = stored[name]._replace(name=call.name) if is_current else stored[name]
         return found
 

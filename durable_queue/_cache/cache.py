@@ -14,7 +14,6 @@ from durable_queue._cache.equal_calls import AnyCall
 from durable_queue._cache.files import FileState, possible_file_names_in
 from durable_queue._cache.lookups import Lookups, refusal_of
 from durable_queue._cache.ready_hits import ReadyHits
-from durable_queue._cache.states import Reason
 from durable_queue._cache.watch import Watch, states_of_files_among
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.handlers.backend import HandlerReturn
@@ -93,9 +92,7 @@ class Cache:
             await self.lookups.check_file_names([(call, found.result)])
             return outcome
         if self.lookups.reports.wants_reason(call):
-            self.lookups.reports.missed(
-                call, Reason([names.RETURNS]) if found else await self.lookups.reason_for(call)
-            )
+            self.lookups.reports.missed(call, await self.lookups.reason_for(call))
         # The steps of an earlier attempt may have read the files when those were different.
         if await self._has_steps(call.task):
             return Miss(call, Watch((), (), (), {}), drift, sentences.HAS_EARLIER_STEPS)

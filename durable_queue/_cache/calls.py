@@ -33,6 +33,7 @@ lazy from durable_queue._core.engine.registry.earlier_calls import (
     earlier_payload,
     earlier_record,
     earlier_results,
+    was_refused,
 )
 
 BY_VALUE = "cache_by"
@@ -55,40 +56,50 @@ class IdentifiedCall(NamedTuple):
     results: Results | None
 
     def other_names(self, task_type: TaskType) -> dict[str, int]:
-        """Return the names of the other entries that count for it, the latest one first, each with its version.
-
-        Release 0.9.0 has given `cache_by` other arguments, such as a datetime in UTC. So one value may have stood for
-        another call then. The entries of that release therefore have names of their own, which take the value that
-        the call had there.
-        """
+        """Return the names of the other entries that count for it, the latest one first, each with its version."""
         names, earlier = {}, self._value_in_0_9_0(task_type)
-        for version in range(
-            task_type.version, 0 if task_type.migrate is not None else task_type.version - 1, -1
-        ):
-            if version < task_type.version:
-                names[_name_by_value(task_type, version, self.value)] = version
+        oldest = task_type.version if task_type.migrate is None else 1
+        for version in range(task_type.version, oldest - 1, -1):
+            names[_name_by_value(task_type, version, self.value, is_exact=True)] = version
             if earlier is not None:
-                names[entry_name(task_type.name, version, BY_VALUE, earlier)] = version
+                names[_name_by_value(task_type, version, earlier, is_exact=False)] = version
+        names.pop(self.name, None)
         return names
 
     def _value_in_0_9_0(self, task_type: TaskType) -> str | None:
         if not _may_differ_in_0_9_0(self.task):
             return self.value
         try:
-            results = self.results and earlier_results(self.results, task_type)
-            call = identify(earlier_record(self.task, task_type), task_type, results)
+            record, results = _in_0_9_0(self.task, task_type, self.results)
+            call = identify(record, task_type, results)
         except PayloadError:
             # `cache_by` has been written for today's arguments.
             return self.value
         return call and call.value
 
 
-def _name_by_value(task_type: TaskType, version: int, value: str) -> str:
-    return entry_name(task_type.name, version, BY_VALUE, value, EXACT)
+def _name_by_value(task_type: TaskType, version: int, value: str, *, is_exact: bool) -> str:
+    """Return the name for a value of `cache_by`, given whether release 0.9.0 had other arguments for the call.
+
+    If it had, such as a datetime in UTC, the same value may have stood for another call there. So such calls have names
+    of their own, and find the entries of that release under the value that they had in it.
+    """
+    if not is_exact:
+        return entry_name(task_type.name, version, BY_VALUE, value)
+    # An int for `float` stays an int, also in the field of an object.
+    data = json.loads(value, parse_float=lambda text: int(one) if (one := float(text)).is_integer() else one)
+    return entry_name(task_type.name, version, BY_VALUE, data, EXACT)
 
 
 def _may_differ_in_0_9_0(task: StoredTask) -> bool:
-    return task.payload_facts is not None or task.takes_outputs or has_tags(task.payload_text)
+    facts = task.payload_facts
+    return has_tags(task.payload_text) or (facts is not None and has_fact(facts_from(facts), AS_IS, EXACT))
+
+
+def _in_0_9_0(
+    task: StoredTask, task_type: TaskType, results: Results | None
+) -> tuple[StoredTask, Results | None]:
+    return earlier_record(task, task_type), results and earlier_results(results, task_type)
 
 
 def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> IdentifiedCall | None:
@@ -114,7 +125,8 @@ def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> 
             f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
             "return something like a text, a number, or a tuple of these"
         ) from error
-    return IdentifiedCall(task, _name_by_value(task_type, task_type.version, text), text, results)
+    name = _name_by_value(task_type, task_type.version, text, is_exact=_may_differ_in_0_9_0(task))
+    return IdentifiedCall(task, name, text, results)
 
 
 class CachedCall:
@@ -130,6 +142,7 @@ class CachedCall:
         results: those of its entry, once that has been read.
         stored_at: when that entry was last written; None without one.
         has_missed: whether it is known that none of them fits.
+        error: why the one that fits cannot be read, once that has been tried.
     """
 
     def __init__(
@@ -145,20 +158,16 @@ class CachedCall:
     ) -> None:
         self.task, self.task_type, self.state, self.paths = task, task_type, state, paths
         self.arguments, self.outputs, self.folder = arguments, outputs, folder
-        self.identity = _identity_of(task, task_type, _payload_of(task, task_type, arguments, outputs))
+        self.identity = _identity_of(task, task_type, arguments, outputs)
         self.name = self.name_in(folder)
         self.results: Sequence[Result] = ()
         self.stored_at: datetime | None = None
         self.has_missed = False
+        self.error: str | None = None
 
     def name_in(self, folder: str | None) -> str:
         """Return the name that its entry has in a working directory."""
         return entry_name(*self.identity, folder)
-
-    def earlier_name(self) -> str | None:
-        """Return the name that its entry had in release 0.9.0, if that is another one."""
-        name = _name_in_0_9_0(self.task, self.task_type, self.outputs, self.folder)
-        return None if name == self.name else name
 
 
 class CachedFunctions:
@@ -215,6 +224,16 @@ class CachedFunctions:
             paths=paths,
         )
 
+    def call_in_0_9_0(self, call: CachedCall) -> CachedCall | None:
+        """Return a call with the arguments that release 0.9.0 gave it; None unless its entry had another name."""
+        with suppress(PayloadError):
+            if not _may_differ_in_0_9_0(call.task) or was_refused(call.task, call.task_type):
+                return None
+            if earlier_payload(call.task, call.task_type, call.outputs) != call.identity[-1]:
+                record, results = _in_0_9_0(call.task, call.task_type, call.outputs)
+                return self.call_of(record, call.task_type, call.task_type.decode(record, results), results)
+        return None
+
     def _code_of(self, source: TaskType | type) -> Code:
         if source not in self._codes:
             if isinstance(source, TaskType):
@@ -231,21 +250,30 @@ def entry_names(task: StoredTask, task_type: TaskType, results: Results | None =
     Raises:
         PayloadError: see `identify`.
     """
-    arguments = task_type.decode(task, results)
-    values = (_defaults_of(task_type) | vars(arguments)).values()
-    folder = _folder_for(paths_among(parts_of(list(values))), os.getcwd)
-    own = entry_name(*_identity_of(task, task_type, _payload_of(task, task_type, arguments, results)), folder)
-    by_arguments = list(dict.fromkeys([own, _name_in_0_9_0(task, task_type, results, folder) or own]))
+    by_arguments = [_name_by_arguments(task, task_type, results)]
+    if _may_differ_in_0_9_0(task):
+        with suppress(PayloadError):
+            record, taken = _in_0_9_0(task, task_type, results)
+            by_arguments.append(_name_by_arguments(record, task_type, taken))
     if task_type.cache_by is None:
         return by_arguments
     call = identify(task, task_type, results)
     return [] if call is None else [call.name, *call.other_names(task_type), *by_arguments]
 
 
-def _identity_of(task: StoredTask, task_type: TaskType, payload: object) -> tuple[object, ...]:
+def _name_by_arguments(task: StoredTask, task_type: TaskType, results: Results | None) -> str:
+    arguments = task_type.decode(task, results)
+    values = (_defaults_of(task_type) | vars(arguments)).values()
+    folder = _folder_for(paths_among(parts_of(list(values))), os.getcwd)
+    return entry_name(*_identity_of(task, task_type, arguments, results), folder)
+
+
+def _identity_of(
+    task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+) -> tuple[object, ...]:
     # Without this, each `version` would keep an entry of its own.
     older_version = None if task.payload_version == task_type.version else task.payload_version
-    return task.type, older_version, payload
+    return task.type, older_version, _payload_of(task, task_type, arguments, results)
 
 
 def _folder_for(paths: Sequence[str], working_directory: Callable[[], str]) -> str | None:
@@ -276,14 +304,3 @@ def _payload_of(
             with suppress(KeyError, PayloadError):
                 text, facts = codec.write({name: vars(arguments)[name] for name in data})
     return text, facts_text(without_facts(facts, AS_IS, CONVERTED, EXACT))
-
-
-def _name_in_0_9_0(
-    task: StoredTask, task_type: TaskType, results: Results | None, folder: str | None
-) -> str | None:
-    if _may_differ_in_0_9_0(task):
-        with suppress(PayloadError):
-            return entry_name(
-                *_identity_of(task, task_type, earlier_payload(task, task_type, results)), folder
-            )
-    return None

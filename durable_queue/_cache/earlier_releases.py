@@ -1,4 +1,4 @@
-"""Gives a result of release 0.4.0 the form that this release stores."""
+"""Gives a result of an earlier release the form that this release stores."""
 
 from collections.abc import Collection
 
@@ -16,6 +16,13 @@ def with_files_by_role(result: Result, in_arguments: Collection[str], in_result:
         returned_files=[state for state in files if state.path in in_result],
         global_files=[state for state in files if state.path not in own],
     )
+
+
+def for_state(result: Result, then: State, now: State) -> Result:
+    """Return a result of 0.9.0 for a call whose arguments have kept their classes, and so add those to its state."""
+    if then is now or not then.has_code_of(result):
+        return result
+    return result._replace(digest=now.digest, code=now.code)
 
 
 def upgraded(result: Result, state: State) -> Result:

@@ -95,7 +95,7 @@ class Result(NamedTuple):
         """Return the facts that a hit gives to a task of a function with this return annotation."""
         if self.is_exact or self.is_none or not is_anything(returns):
             return self.result_facts
-        # Whatever the function has returned has become plain JSON, and its readers rely on the way back.
+        # Release 0.9.0 has stored a path as a text, say, and has converted it for a reader that declares a path.
         return facts_text(facts_from(self.result_facts) | {CONVERTED: []})
 
     @property

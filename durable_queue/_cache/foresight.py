@@ -93,8 +93,8 @@ async def foresee(lookups: Lookups, task: StoredTask, results: Results | None) -
     [found] = await lookups.find([call]) if call.results else [None]
     if found is not None and (hit := lookups.outcome_of(call, found)):
         return Foreseen(hit=hit, entry=call.name)
-    reason = Reason([names.RETURNS]) if found else await lookups.reason_for(call)
-    why = sentences.NO_RESULT if reason is None else sentences.have_changed(reason.names or ["a file"])
+    reason = await lookups.reason_for(call)
+    why = sentences.NO_RESULT if reason is None else sentences.why(reason)
     return Foreseen(why, entry=call.name)
 
 

@@ -9,15 +9,15 @@ from functools import partial
 from typing import NamedTuple, cast
 
 from durable_queue._cache import folders, names, sentences
-from durable_queue._cache.by_value import ByValue
+from durable_queue._cache.by_value import ByValue, why_unreadable
 from durable_queue._cache.calls import CachedCall, CachedFunctions
 from durable_queue._cache.drift import Drift
-from durable_queue._cache.earlier_releases import upgraded, with_files_by_role
+from durable_queue._cache.earlier_releases import for_state, upgraded, with_files_by_role
 from durable_queue._cache.entries import Result, results_in, text_of
 from durable_queue._cache.equal_calls import Turns
 from durable_queue._cache.files import names_another_file, possible_file_names_in
 from durable_queue._cache.reports import Reports
-from durable_queue._cache.states import Reason
+from durable_queue._cache.states import Reason, State
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.notices import Notice
 from durable_queue._core.engine.registry.task_type import TaskType
@@ -72,18 +72,26 @@ class Lookups:
         entries = await self.storage.get_entries(wanted)
         if folders.ENTRY in wanted:
             self.folders.read(entries.get(folders.ENTRY))
-        earlier = {call: name for call in calls if call.name not in entries and (name := call.earlier_name())}
-        if earlier:
-            entries = {**entries, **await self.storage.get_entries(set(earlier.values()))}
+        earlier = {}
         for call in calls:
-            entry = entries.get(earlier.get(call, call.name))
-            results, call.stored_at = (results_in(entry.text), entry.stored_at) if entry else ([], None)
-            if call in earlier:
-                # A later result under that name is of a call with other classes or time zones.
-                results = [one for one in results if not one.is_exact]
-                call.stored_at = call.stored_at if results else None
-            call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
-            call.has_missed = not any(map(call.state.accepts, call.results)) or refusal_of(call) is not None
+            self._give_results(call, entries.get(call.name))
+            if call.name not in entries and (twin := self.functions.call_in_0_9_0(call)):
+                earlier[call] = twin
+        if earlier:
+            entries = await self.storage.get_entries({twin.name for twin in earlier.values()})
+            for call, twin in earlier.items():
+                self._give_results(call, entries.get(twin.name), twin.state)
+
+    def _give_results(
+        self, call: CachedCall, entry: CacheEntry | None, in_0_9_0: State | None = None
+    ) -> None:
+        results = results_in(entry.text) if entry else []
+        if in_0_9_0 is not None:
+            # A later result under that name is of a call with other classes or time zones.
+            results = [for_state(one, in_0_9_0, call.state) for one in results if not one.is_exact]
+        call.stored_at = entry.stored_at if entry and (results or in_0_9_0 is None) else None
+        call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
+        call.has_missed = not any(map(call.state.accepts, call.results)) or refusal_of(call) is not None
 
     def _split_files(self, call: CachedCall, result: Result) -> Result:
         if result.returned_files or result.global_files or not result.given_files:
@@ -114,7 +122,8 @@ class Lookups:
         result, last = hit.result, call.results[0]
         try:
             self._value_of(call, result)
-        except Exception:  # noqa: BLE001 - damage can have any form, and the application's hooks can raise anything
+        except Exception as error:  # noqa: BLE001 - damage can have any form, and the application's hooks can raise anything
+            call.error = why_unreadable(error)
             return None
         facts = result.facts_for(call.task_type.returns)
         outcome = Completed(result_text=_text_of(result), result_facts=facts, skipped=True)
@@ -136,6 +145,8 @@ class Lookups:
 
     async def reason_for(self, call: CachedCall) -> Reason | None:
         """Return why a call has missed; None if it has not been made before."""
+        if call.error is not None:
+            return Reason(error=call.error)
         if call.results:
             may_look = bool(call.results[1:] or call.results[0].global_files)
             return await self.in_thread(partial(call.state.reason_against, call.results), if_=may_look)

@@ -8,7 +8,6 @@ INSTANCE = "the instance"
 VERSION = "version="
 PYTHON = "the version of Python"
 FOLDER = "the working directory"
-RETURNS = "its return annotation"
 
 UNKNOWN_CODE = "its code or globals"
 """Stands for a difference that has no name, as with a result of 0.4.0."""

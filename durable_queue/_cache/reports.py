@@ -53,12 +53,12 @@ class Reports:
         if reason is None:
             why = "no result is stored for its arguments"
         else:
-            why = sentences.have_changed(reason.names or ["a file among its arguments or in its result"])
+            why = sentences.why(reason, "a file among its arguments or in its result")
         extra = {"task_id": call.task.id, "task_type": call.task.type}
         logger.debug(
             "task %r of type %r is not in the cache: %s", call.task.id, call.task.type, why, extra=extra
         )
-        if reason is not None and reason.names and call.task_type not in self._explained:
+        if reason is not None and (reason.names or reason.error) and call.task_type not in self._explained:
             self._explained.add(call.task_type)
             only_some = call.task_type in self._gone_back
             self._line(call, sentences.runs_again(call.task.type, reason, only_some=only_some))

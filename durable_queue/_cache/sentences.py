@@ -34,12 +34,19 @@ def have_changed(names: Sequence[str]) -> str:
     return f"{listed(names)} {'have' if names[1:] or names[0] in PLURALS else 'has'} changed"
 
 
+def why(reason: Reason, own_files: str = "a file") -> str:
+    """Return the clause that says why a call misses."""
+    if reason.error is not None:
+        return f"its stored result cannot be read ({reason.error})"
+    return have_changed(reason.names or [own_files])
+
+
 def runs_again(function: str, reason: Reason, *, only_some: bool) -> str:
     """Return the line before the first call that runs again for a reason that all calls of its function share."""
     start = f"Some calls of {function} run" if only_some else f"{function} runs"
     advice = _KEEP_RESULTS if reason.is_only_code else ""
     cause = ", by an edit or by an update of Python" if reason.is_only_bytecode else ""
-    return f"{start} again, because {have_changed(reason.names)}{cause}.{advice}"
+    return f"{start} again, because {why(reason)}{cause}.{advice}"
 
 
 def goes_back(function: str, names: Sequence[str], *, only_some: bool) -> str:

@@ -28,11 +28,13 @@ class Reason(NamedTuple):
         is_only_code: whether ``cache="arguments"`` would ignore all of these.
         is_only_bytecode: whether all of these are functions or classes. A patch release of Python may compile those
             differently, and a result does not say which patch release has computed it.
+        error: why a result that is up to date cannot be read; None if there is no such result.
     """
 
     names: Sequence[str] = ()
     is_only_code: bool = False
     is_only_bytecode: bool = False
+    error: str | None = None
 
 
 class State:

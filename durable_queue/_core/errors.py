@@ -199,7 +199,7 @@ class RetryAfter(DurableQueueError):  # noqa: N818 - the name of the HTTP header
         TypeError: `seconds` is of another type.
     """
 
-    # Both are numbers, because only JSON values reach the consumer with the report of a hand-off.
+    # Both are numbers, because the report of a hand-off carries an error's attributes as plain JSON.
     seconds: float | None = None
     timestamp: float | None = None
 

@@ -52,7 +52,7 @@ def sort_in_place(numbers):
         (lambda numbers: [*numbers, 0], "a list of length 4 for a list of length 3"),
         (lambda numbers: (one for one in numbers), "generator, not a list"),
         (lambda numbers: "abc", "str, not a list"),
-        (lambda numbers: Array(), r"return its tolist\(\)"),
+        (lambda numbers: Array(), r"return list\(array\)"),
         (sort_in_place, "reordered"),
         (lambda numbers: [numbers.pop() for _ in range(3)], "shortened"),
     ],

@@ -16,7 +16,6 @@ from durable_queue._core.model.facts import (
     EXACT,
     MADE_BY,
     MAKERS,
-    OFFSETS,
     Facts,
     decoded,
     facts_at,
@@ -32,9 +31,9 @@ from durable_queue._core.util.tags import Tag
 _OFFSET = r"[+-]\d\d:\d\d(?::\d\d(?:\.\d{6})?)?"
 _TIME = (
     rf'(?<![^"])(\d{{4}}-\d\d-\d\dT)?(\d\d:\d\d:\d\d(?:\.\d{{6}})?(?:{_OFFSET})?)'
-    r'((?:\[[^]["\\]+\])*)(?=\\*"|\Z)'
+    r'(?:\[[^]["\\]+\])+(?=\\*"|\Z)'
 )
-"""A whole string that has the stored form of a time or a datetime."""
+"""A whole string that has the stored form of a time or a datetime with a zone or a `fold`."""
 
 
 def earlier_form(text: str | None, facts: str | None) -> tuple[JsonText | None, str | None]:
@@ -44,7 +43,7 @@ def earlier_form(text: str | None, facts: str | None) -> tuple[JsonText | None, 
     data, tree = decoded(text, facts)
     if has_fact(tree, EXACT):
         plain = json_text.unlimited_text(json_text.without_tags(data))
-        text = in_utc(plain, offsets_too=f'"{OFFSETS}"' in (facts or text))
+        text = in_utc(plain)
     return JsonText(text), facts_text(_earlier_facts(data, without_facts(tree, EXACT, AS_IS, CONVERTED)))
 
 
@@ -63,15 +62,12 @@ def _earlier_facts(data: Any, facts: Facts) -> Facts:
     return found
 
 
-def in_utc(text: str, *, offsets_too: bool) -> str:
-    """Return a text in which each time has lost its zone, and each datetime that had one is in UTC.
-
-    A datetime that has only an offset looks like many a string of an application, so that takes `offsets_too`.
-    """
+def in_utc(text: str) -> str:
+    """Return a text in which each time has lost its zone, and each datetime that had one is in UTC."""
 
     def convert(found: re.Match[str]) -> str:
-        day, time, notes = found.groups()
-        if day and "." in time and (notes or offsets_too):
+        day, time = found.groups()
+        if day:
             with suppress(OverflowError, ValueError):
                 if (instant := datetime.fromisoformat(day + time)).tzinfo is not None:
                     return instant.astimezone(UTC).isoformat(timespec="microseconds")

@@ -9,15 +9,11 @@ from functools import partial
 
 from durable_queue._core.errors import PayloadError
 from durable_queue._core.model.facts import (
-    AS_IS,
-    CLASS,
     EXACT,
-    EXTRA_KEYS,
-    MADE_BY,
-    MAKERS,
     Facts,
     facts_from,
-    without_facts,
+    has_fact,
+    unset_fields,
 )
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import split_off_ids
@@ -129,7 +125,7 @@ def _can_compare(draft: Draft, task: StoredTask) -> bool:
 def _may_be_earlier_form(draft: Draft, task: StoredTask) -> bool:
     """Whether a task has the arguments of a call as release 0.9.0 has stored them, such as with a time in UTC."""
     new, facts = draft.record.payload_text, draft.record.payload_facts
-    if facts is None or EXACT not in facts or EXACT in (task.payload_facts or ""):
+    if not has_fact(facts_from(facts), EXACT) or has_fact(_facts_of(task), EXACT):
         return False
     earlier = earlier_form(new, facts)[0] or new
     has_outputs = bool(draft.outputs)
@@ -155,16 +151,17 @@ def _inputs_if_equal(draft: Draft, task: StoredTask) -> set[_Match] | None:
     wanted, names = _arguments(draft.record.payload_text, has_outputs=bool(draft.outputs))
     found, ids = _arguments(task.payload_text, has_outputs=task.takes_outputs)
     # A storage may drop both of these (C2.11). The task then says nothing about the unset fields of a model.
-    has_same_fields = (task.payload_facts, task.call_form) == (None, None) or _unset(draft.record) == _unset(
-        task
+    says_nothing = task.payload_facts is None and task.call_form is None
+    has_same_fields = says_nothing or unset_fields(draft.record.payload_facts) == unset_fields(
+        task.payload_facts
     )
     is_equal = draft.record.type == task.type and wanted == found and has_same_fields
     return set(zip(names, ids, strict=True)) if is_equal and len(names) == len(ids) else None
 
 
-def _unset(task: StoredTask) -> Facts:
+def _facts_of(task: StoredTask) -> Facts:
     with suppress(PayloadError):
-        return without_facts(facts_from(task.payload_facts), AS_IS, CLASS, EXACT, EXTRA_KEYS, MADE_BY, MAKERS)
+        return facts_from(task.payload_facts)
     return {}
 
 

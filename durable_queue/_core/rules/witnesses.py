@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Iterable
 from operator import attrgetter
 from typing import NamedTuple
 
-from durable_queue._core.model.facts import UNSET
+from durable_queue._core.model.facts import facts_text, unset_fields
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.rules.transaction import READ_BATCH, Transaction, checkpoint
 from durable_queue._core.rules.transitions import REOPENABLE
@@ -21,11 +21,8 @@ from durable_queue._core.util.times import EPOCH
 
 def digest_of(task: StoredTask) -> int:
     """Return a number that tells a call from those with another function or other arguments."""
-    facts = task.payload_facts
-    if facts is not None and UNSET not in facts:
-        # The other facts only say how to read the text, and release 0.9.0 has not stored them all.
-        facts = None
-    return hash((task.type, task.payload_version, Unordered(task.payload_text).sorted(), facts))
+    unset = facts_text(unset_fields(task.payload_facts))
+    return hash((task.type, task.payload_version, Unordered(task.payload_text).sorted(), unset))
 
 
 class _Call(NamedTuple):

@@ -30,7 +30,6 @@ from typing import (
 )
 
 import attrs
-from cattrs.cols import is_namedtuple
 
 from durable_queue._core.util.checks import is_hashable
 from durable_queue._core.values.pydantic import all_marks, field_infos, is_model, is_of
@@ -108,7 +107,8 @@ def has_fields(kind: Any) -> bool:
 
 
 def is_named_tuple(kind: Any) -> bool:
-    return is_namedtuple(origin_of(kind))
+    origin = origin_of(kind)
+    return isinstance(origin, type) and issubclass(origin, tuple) and hasattr(origin, "_fields")
 
 
 def is_typed_dict(kind: Any) -> bool:

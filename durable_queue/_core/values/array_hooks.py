@@ -137,7 +137,7 @@ def _array_writer(kind: Any, converter: cattrs.Converter) -> Write:
 
 def _instant(written: Any) -> Any:
     """Rank a datetime by its instant, as the names of the cache entries of release 0.9.0 need it."""
-    return in_utc(written, offsets_too=True) if type(written) is str else written
+    return in_utc(written) if type(written) is str else written
 
 
 def in_order(elements: list[Any], rank: Callable[[Any], Any]) -> list[Any]:

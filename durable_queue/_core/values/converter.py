@@ -286,11 +286,8 @@ _FORMS: dict[type, _Form] = {
 def _form_writer(kind: type, form: _Form) -> Writer:
     # No value is of the class `Path` itself.
     made = type(kind()) if kind in (Path, PurePath) else kind
-    return Writer.of(partial(write_exactly, made, form.write), partial(_measure, kind, form))
-
-
-def _measure(kind: type, form: _Form, value: Any) -> int:
-    return form.min_size(value) if isinstance(value, kind) else 0
+    write = partial(write_exactly, made, form.write)
+    return Writer.of(write, lambda value: form.min_size(value) if type(value) is made else 0)
 
 
 def _read(base: type, form: _Form, value: Any, kind: Any) -> Any:

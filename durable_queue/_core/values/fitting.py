@@ -13,6 +13,7 @@ from durable_queue._core.values.annotations import (
     alternatives,
     cached,
     class_of,
+    compared_fields,
     element_types,
     field_types,
     fixed_types,
@@ -88,8 +89,9 @@ def _typed_parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
     """Return the key, value and declared type of each field or element of a value."""
     if has_fields(declared):
         # A field that the constructor does not take may have no value yet.
-        fields = cached_field_types(declared).items()
-        return [(name, field_value(value, name), hint) for name, hint in fields if _has_value(value, name)]
+        hints = cached_field_types(declared)
+        names = hints if is_model(declared) else compared_fields(origin_of(declared))
+        return [(name, field_value(value, name), hints[name]) for name in names if name in hints]
     if is_typed_dict(declared):
         return [(name, item, cached_field_types(declared).get(name, Any)) for name, item in value.items()]
     if is_mapping(declared):
@@ -97,11 +99,6 @@ def _typed_parts(value: Any, declared: Any) -> Iterable[tuple[Any, Any, Any]]:
     if (is_array(declared) or is_named_tuple(declared)) and isinstance(value, Collection):
         return zip(count(), value, cycle(element_types(declared, 1)))
     return ()
-
-
-def _has_value(instance: object, name: str) -> bool:
-    # Not `hasattr` for a model, which warns of a deprecated field.
-    return hasattr(type(instance), "__pydantic_fields_set__") or hasattr(instance, name)
 
 
 def wrong_class(value: object, declared: Any) -> str:

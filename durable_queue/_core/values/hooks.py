@@ -131,19 +131,16 @@ def check_dropped(
     stored: Collection[str],
     fields: Collection[str],
     derived: Collection[str] = (),
-    *,
-    ignores_extras: bool = False,
 ) -> None:
     """Refuse a JSON object with the keys `stored` if its type does not declare them all, as far as `dropping` says.
 
-    `fields` are the names that the type reads, and `derived` those that it computes itself. A type that is meant to
-    ignore other keys is refused only if it also lacks a field, as after a rename.
+    `fields` are the names that the type reads, and `derived` those that it computes itself.
     """
     when = dropping.get()
     unknown = next((name for name in stored if name not in fields and name not in derived), None)
     if unknown is None or when is Dropping.ALWAYS:
         return
-    may_drop = ignores_extras or when is Dropping.UNLESS_RENAMED or _may_get_extra_keys(converter, kind)
+    may_drop = when is Dropping.UNLESS_RENAMED or _may_get_extra_keys(converter, kind)
     if not (may_drop and all(name in stored for name in fields)):
         raise Inside(unknown, Any, Refusal(f"{IS_STORED} {type_name(kind)} has no such field"))
 

@@ -11,6 +11,7 @@ from cattrs.fns import identity
 from durable_queue._core.errors import PayloadError
 from durable_queue._core.model.facts import EXTRA_KEYS
 from durable_queue._core.util import json_text
+from durable_queue._core.util.json_text import SCALARS
 from durable_queue._core.values.annotations import (
     MAPPINGS,
     alternatives,
@@ -131,7 +132,10 @@ def _write_key(hook: Write, key: Any) -> Any:
         return written
     if (current := passage.get()) is None or not current.collect(written):
         with suppress(PayloadError):
-            return str(json_text.encode(written, sort_keys=True))
+            text = json_text.encode(written, sort_keys=True)
+            # A frozendict would lose its order.
+            if type(written) in SCALARS or text == json_text.encode(written, checked=True):
+                return str(text)
     return key
 
 
@@ -153,7 +157,7 @@ def _typed_dict(kind: Any, converter: cattrs.Converter) -> Read:
                     raise Refusal("is missing")
             except Exception as error:  # noqa: BLE001  # application hooks may raise anything
                 raise Inside(name, inner, error) from None
-        extra = fact_about(value, EXTRA_KEYS)
+        extra = set(fact_about(value, EXTRA_KEYS))
         kept = {name: found.get(name, item) for name, item in value.items() if name in found or name in extra}
         if len(kept) < len(value):
             check_dropped(converter, kind, value, members, extra)

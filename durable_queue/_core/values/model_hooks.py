@@ -47,7 +47,6 @@ class _Layout:
         hints: the types of the fields that the converter reads and writes.
         left_to_pydantic: the names of the other fields.
         has_fields_set: whether its instances remember which fields were set.
-        ignores_extras: whether the class is configured to drop the fields that it does not declare.
         computed: the names of its computed fields.
         is_opaque: whether the class has a form of its own as a whole, so that all is left to pydantic.
         places: for each field, the keys that lead to it in pydantic's input.
@@ -60,7 +59,6 @@ class _Layout:
         self.has_fields_set = is_model(origin) and not self.is_root
         config = origin.model_config if is_model(origin) else getattr(origin, "__pydantic_config__", {})
         self.keeps_extras = is_model(origin) and config.get("extra") == "allow"
-        self.ignores_extras = config.get("extra") == "ignore"
         decorators = origin.__pydantic_decorators__
         self.computed = decorators.computed_fields.keys()
         self.is_opaque = bool(
@@ -179,9 +177,7 @@ def model_reader(kind: Any, converter: cattrs.Converter) -> Read:
             if is_int and reads_exactly() and hasattr(instance, "__dict__"):
                 vars(instance)[name] = value[name]
         if value.keys() != layout.places.keys() and not layout.keeps_extras:
-            check_dropped(
-                converter, kind, value, layout.places, layout.computed, ignores_extras=layout.ignores_extras
-            )
+            check_dropped(converter, kind, value, layout.places, layout.computed)
         return instance
 
     return read

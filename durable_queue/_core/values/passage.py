@@ -35,15 +35,15 @@ class Passage:
         tags_unions: whether each member of a union gets a tag, because one would come back as another member.
 
     Attributes:
-        exact: the fact ``exact``, once a read hook has needed it; otherwise None.
+        needs_exact: whether a read hook has relied on `is_exact`.
     """
 
-    __slots__ = ("_objects", "exact", "is_exact", "tags_unions")
+    __slots__ = ("_objects", "is_exact", "needs_exact", "tags_unions")
 
     def __init__(self, *, is_exact: bool, tags_unions: bool = False) -> None:
         self.is_exact = is_exact
         self.tags_unions = tags_unions
-        self.exact: list[str] | None = None
+        self.needs_exact = False
         # By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again.
         self._objects: dict[int, tuple[object, Facts]] = {}
 
@@ -94,7 +94,7 @@ def fact_about(data: object, key: str) -> list[str]:
     return [] if current is None else current.own_facts(data).get(key, [])
 
 
-def reads_exactly(*details: str) -> bool:
+def reads_exactly() -> bool:
     """Whether a read hook is to keep something that release 0.9.0 has converted.
 
     Each value is read back before it is stored. So this question also shows that a value needs the fact ``exact``.
@@ -102,7 +102,7 @@ def reads_exactly(*details: str) -> bool:
     current = passage.get()
     if current is None or not current.is_exact:
         return False
-    current.exact = list(details) or current.exact or []
+    current.needs_exact = True
     return True
 
 

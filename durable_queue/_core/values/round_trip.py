@@ -8,13 +8,15 @@ import re
 from collections import ChainMap, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime, time
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from enum import Enum
 from functools import cached_property, lru_cache
 from itertools import chain, compress, repeat
 from operator import attrgetter, is_, methodcaller
 from types import MemberDescriptorType
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from durable_queue._core.util import json_text
 from durable_queue._core.util.json_text import SCALARS, PlainString
@@ -29,11 +31,14 @@ type _Values = list[Any]
 COMES_BACK_AS = "comes back as"
 """Begins the reason for a value whose class has changed."""
 
-_UNEQUAL = "does not come back equal", "$"
+UNEQUAL = "does not come back equal", "$"
 _MISSING = sentinel("_MISSING")
 _ADDRESS = r" at 0x[0-9a-fA-F]+"
 _BOOKKEEPING = ("__", "_attrs_")
 """How the attributes begin that Python and attrs keep in an instance."""
+
+_WITHOUT_ATTRIBUTES = (str, int, float, bytes, Decimal, UUID, date, time, timedelta, tuple, dict)
+"""The classes whose ``==`` ignores the attributes that a subclass adds."""
 
 _values_of = methodcaller("values")
 _zone_of = attrgetter("tzinfo", "fold")
@@ -86,11 +91,11 @@ class Comparison:
             return f"{COMES_BACK_AS} {other} instead of {own}; convert it, or register hooks for it", "$"
         shape = _shape_of(type(ours))
         if (found := self._own_difference(shape, [ours], [theirs])) or shape.parts is None:
-            return found or _UNEQUAL
+            return found or UNEQUAL
         for step, one, other in zip(_steps_of(ours, shape), *shape.parts([ours], [theirs]), strict=False):
             if found := self.difference(one, other):
                 return found[0], "$" + json_text.step(step) + found[1][1:]
-        return _UNEQUAL
+        return UNEQUAL
 
     def _are_same(self, ours: _Values, theirs: _Values) -> bool:
         kinds = list(map(type, ours))
@@ -127,14 +132,19 @@ class Comparison:
         if shape.fields is None:
             found = _difference_of_containers(ours, theirs) if shape.parts else self._of_leaves(ours, theirs)
             # The attributes of other classes are caches, or are compared by their own ``==``.
-            if found or isinstance(first, Enum) or not isinstance(first, str | int | float | tuple | dict):
+            if found or isinstance(first, Enum) or not isinstance(first, _WITHOUT_ATTRIBUTES):
                 return found
+        elif isinstance(first, list | dict | set) and any(ours):
+            return "has elements beside its fields; make them a field", "$"
         return self._of_attributes(shape, ours, theirs)
 
     def _of_attributes(self, shape: _Shape, ours: _Values, theirs: _Values) -> Problem | None:
         names = set(shape.others)
         if type(ours[0]).__dictoffset__:
             names |= set(chain.from_iterable(map(vars, ours))).difference(shape.fields or ())
+        if isinstance(ours[0], date | time | timedelta):
+            # The libraries for times keep caches there.
+            names = {name for name in names if not name.startswith("_")}
         for name in sorted(names):
             if any(map(self._is_lost, repeat(name), ours, theirs)):
                 advice = "make it a field that the constructor takes and leaves unchanged"
@@ -153,7 +163,7 @@ class Comparison:
             elif are_equal(one, other) is None or one.__eq__(other) is NotImplemented:
                 self.is_complete = False
             elif not _is_same_leaf(one, other):
-                return _UNEQUAL
+                return UNEQUAL
         return None
 
     def _is_lost(self, name: str, ours: object, theirs: object) -> bool:
@@ -196,7 +206,7 @@ def _difference_of_containers(ours: _Values, theirs: _Values) -> Problem | None:
     if list(map(len, ours)) != list(map(len, theirs)):
         if isinstance(first, Mapping | set | frozenset) and sum(not are_equal(one, one) for one in first) > 1:
             return "has several NaN, which would come back as one; use a list", "$"
-        return _UNEQUAL
+        return UNEQUAL
     if isinstance(first, ChainMap) and any(len(each.maps) > 1 for each in ours):
         return "has several maps, which would come back as one; convert it with dict()", "$"
     for name in "maxlen", "default_factory":

@@ -1,13 +1,15 @@
 """Puts a tag on each value that the write hooks have passed on, and builds such values again for the read hooks.
 
-A tag names a standard class, or a class in a module that the program has loaded. The standard containers are built
-here. Everything else is built by the converter, so a tag can make nothing that an annotation could not.
+A tag names a standard class, one of numpy, or a class in a module that the program has loaded. The standard containers
+are built here. Everything else is built by the converter, so a tag can make nothing that an annotation could not.
 """
 
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import lru_cache
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Any
 from uuid import UUID
@@ -90,7 +92,9 @@ class Tagging:
                 try:
                     members[step] = self.of(member, depth + 1)
                 except Exception as error:  # noqa: BLE001  # application hooks may raise anything
-                    raise Inside(step, type(member), error) from None
+                    raise Inside(
+                        None if is_mapping and type(step) is int else step, type(member), error
+                    ) from None
         return members
 
     def _mapping(self, value: Any, depth: int) -> Any:
@@ -113,7 +117,9 @@ class Tagging:
         hook = self._converter.get_unstructure_hook(kind)
         size = json_text.check_size(self._size + size_with(hook, value))
         if is_missing(value) or (data := hook(value)) is value or type(data) is kind:
-            advice = way_out(kind) or "convert it to a standard type or a dataclass, or register hooks for it"
+            advice = (
+                way_out(kind) or "convert it, as to a list, a dict or a dataclass, or register hooks for it"
+            )
             raise PayloadError(f"a value of type {kind.__qualname__} cannot be stored; {advice}")
         if kind not in self._names:
             if self._is_read_back:
@@ -200,10 +206,13 @@ def _value_of(name: str, content: Any, converter: cattrs.Converter, passage: Pas
     return content if kind is dict else kind(content)
 
 
+@lru_cache(1024)
 def _check_harmless(kind: Any) -> None:
     """Refuse the classes for which the converter would do more than make a value."""
-    if is_of(kind, "ImportString"):
-        raise Refusal("has a tag that would import a module")
+    if is_of(kind, "ImportString") or "import_string" in repr(vars(kind).get("__pydantic_core_schema__")):
+        raise Refusal(
+            f"a value of type {kind.__qualname__} would import a module when it is read; declare that class"
+        )
     # cattrs calls the constructor of any mapping, and that may open a file.
     is_like_dict = kind.__init__ is dict.__init__ and kind.__new__ is dict.__new__
     if issubclass(kind, Mapping) and not (is_like_dict or has_fields(kind)):
@@ -219,9 +228,15 @@ def _key_of(text: str, converter: cattrs.Converter, passage: Passage) -> Any:
 
 
 def _found(name: str, kind: type) -> Any:
+    module = name.partition(":")[0]
+    if module == "numpy":
+        # A function often imports it only when it runs, and a cached result or a step is read in its place.
+        with suppress(ImportError):
+            import numpy  # noqa: F401, ICN001, PLC0415 - it is optional
     found = class_names.find(name)
     if not issubclass(type(found), kind):
         raise Refusal(
-            f"was stored as {name[:200]!r}, which is not defined here; import its module, or keep that name"
+            f"was stored as {name[:200]!r}, which is not defined here; import {module[:200]} when the program starts, "
+            "or give the class its old name there too"
         )
     return found

@@ -23,7 +23,7 @@ from durable_queue._core.values.annotations import type_name
 from durable_queue._core.values.fitting import Problem, wrong_type
 from durable_queue._core.values.hooks import Inside, Read, Refusal, Write, size_with
 from durable_queue._core.values.passage import Passage, passage
-from durable_queue._core.values.round_trip import COMES_BACK_AS, Comparison
+from durable_queue._core.values.round_trip import COMES_BACK_AS, UNEQUAL, Comparison
 lazy from durable_queue._core.values.tagging import Tagging, built
 
 
@@ -49,57 +49,56 @@ class Texts:
 
     def write(self, value: object) -> tuple[JsonText, Facts]:
         """Return the text of a value and the facts about it; PayloadError if it would not come back the same."""
-        text, facts, problem = self._try_to_write(value, Passage(is_exact=True))
+        text, facts, problem = self._try_to_write(value, tags_unions=False)
         if problem:
-            text, facts, left = self._try_to_write(value, Passage(is_exact=True, tags_unions=True))
+            text, facts, left = self._try_to_write(value, tags_unions=True)
             problem = left and problem
         if problem:
             # Raised outside any handler, so that no chained exception carries the value.
             raise _refusal(value, self._declared, *problem)
         return text, facts
 
-    def _try_to_write(self, value: object, current: Passage) -> tuple[JsonText, Facts, Problem | None]:
+    def _try_to_write(self, value: object, *, tags_unions: bool) -> tuple[JsonText, Facts, Problem | None]:
         try:
-            with passage.set(current):
-                data, has_tags = self._json_of(value, current)
-                text, facts = json_text.encode(data, checked=True), current.collect(data)
-                data = json_text.round_trip(text, data)
-                if facts:
-                    current.spread(data, facts)
-                again = self._read(
-                    built(data, self._converter, current) if has_tags else data, self._declared
-                )
-                problem = self._difference(value, again, text, current)
+            data, facts = self._json_of(value, tags_unions=tags_unions)
+            text = json_text.encode(data, checked=True)
+            reading, comparison = Passage(is_exact=True), Comparison()
+            again = self._read_in(reading, json_text.round_trip(text, data), facts, has_tags=EXACT in facts)
+            problem = comparison.difference(value, again)
+            # If a part of the value has no ``==``, both must be written alike.
+            if not (problem or comparison.is_complete):
+                other = json_text.encode(self._json_of(again, tags_unions=tags_unions)[0], checked=True)
+                problem = None if Unordered(other) == Unordered(text) else UNEQUAL
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             return JsonText(""), {}, explain(error, self._declared)
-        if has_tags or current.exact is not None:
-            facts[EXACT] = current.exact or []
+        if reading.needs_exact:
+            facts[EXACT] = []
         return text, facts, problem
 
-    def _json_of(self, value: object, current: Passage, *, is_read_back: bool = True) -> tuple[Any, bool]:
-        """Return the JSON of a value, and whether it has tags."""
-        size_with(self._write, value)
-        data = self._write(value)
-        with suppress(_NeedsTagError):
-            json_text.check(data, type_error=_NeedsTagError)
-            return data, False
-        data = Tagging(self._converter, current, is_read_back=is_read_back).of(data)
+    def _json_of(
+        self, value: object, *, tags_unions: bool = False, is_read_back: bool = True
+    ) -> tuple[Any, Facts]:
+        """Return the JSON of a value and the facts about it, which have ``exact`` only if the JSON has tags."""
+        with passage.set(writing := Passage(is_exact=True, tags_unions=tags_unions)):
+            size_with(self._write, value)
+            data = self._write(value)
+            with suppress(_NeedsTagError):
+                json_text.check(data, type_error=_NeedsTagError)
+                return data, writing.collect(data)
+            data = Tagging(self._converter, writing, is_read_back=is_read_back).of(data)
         json_text.check(data)
-        return data, True
+        return data, writing.collect(data) | {EXACT: []}
 
-    def _difference(self, value: object, again: object, text: str, current: Passage) -> Problem | None:
-        """Return what has changed in a value. If a part of it has no ``==``, both must be written alike."""
-        comparison = Comparison()
-        if (found := comparison.difference(value, again)) or comparison.is_complete:
-            return found
-        is_same = Unordered(json_text.encode(self._json_of(again, current)[0])) == Unordered(text)
-        return None if is_same else ("does not come back equal", "$")
+    def _read_in(self, reading: Passage, data: Any, facts: Facts, *, has_tags: bool) -> Any:
+        with passage.set(reading):
+            if facts:
+                reading.spread(data, facts)
+            return self._read(built(data, self._converter, reading) if has_tags else data, self._declared)
 
     def write_unchecked(self, value: object) -> str:
         """Return a text of a value that is never read back; PayloadError if it has none."""
         try:
-            with passage.set(current := Passage(is_exact=True)):
-                return json_text.encode(self._json_of(value, current, is_read_back=False)[0], checked=True)
+            return json_text.encode(self._json_of(value, is_read_back=False)[0], checked=True)
         except Exception as error:  # noqa: BLE001  # application hooks may raise anything
             problem = explain(error, self._declared)
         raise PayloadError(*problem)
@@ -109,11 +108,8 @@ class Texts:
         try:
             if not facts:
                 return self._read(data, self._declared)
-            with passage.set(current := Passage(is_exact=has_fact(facts, EXACT))):
-                current.spread(data, facts)
-                return self._read(
-                    built(data, self._converter, current) if current.is_exact else data, self._declared
-                )
+            is_exact = has_fact(facts, EXACT)
+            return self._read_in(Passage(is_exact=is_exact), data, facts, has_tags=is_exact)
         except Exception as error:  # noqa: BLE001  # application hooks and classes may raise anything
             problem = explain(error, self._declared)
         raise PayloadError(*problem)

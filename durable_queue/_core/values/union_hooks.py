@@ -229,15 +229,15 @@ def _by_trial(members: Sequence[Any], converter: cattrs.Converter) -> Read:
         if not found:
             raise Refusal(f"is not a valid {' or '.join(type_names(*members))}")
         if len(found) > 1:
+            for made in found.values():
+                # The other members can have a tag, and a plain list or dict cannot.
+                if Comparison().difference(value, made) is None:
+                    return made
             found = {member: made for member, made in found.items() if writes(member, made, value)} or found
         first, *others = found.values()
         # Equal is not enough: named tuples and enums of different classes can be equal.
         if all(are_equal(other, first) is not False and repr(other) == repr(first) for other in others):
             return first
-        for made in found.values():
-            # The other members can have a tag, and plain JSON cannot.
-            if Comparison().difference(value, made) is None:
-                return made
         raise Refusal(f"could be {' or '.join(type_names(*found))} once it is stored; declare only one")
 
     def writes(member: Any, made: Any, value: Any) -> bool:

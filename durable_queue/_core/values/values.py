@@ -176,7 +176,7 @@ class ValueCodecs:
         read = partial(self.read_member, content, facts=facts, returns_of=returns_of)
         members: Any
         if is_typed_dict(kind):
-            declared, extra = field_types(kind), facts.get(EXTRA_KEYS, ())
+            declared, extra = field_types(kind), set(facts.get(EXTRA_KEYS, ()))
             try:
                 check_dropped(self.converter, kind, content, declared, extra)
             except Inside as error:

@@ -1,7 +1,8 @@
 """Writes a time with its zone, as RFC 9557 does: ``2030-07-01T09:00:00.000000+02:00[Europe/Berlin]``.
 
-Two notes of our own may follow: ``[_name=CEST]`` for a fixed offset that has a name, and ``[_fold=1]`` where the offset
-does not show the `fold`.
+A fixed offset is repeated as such a zone, ``[+02:00]``, so that the text differs from the times that applications keep
+as strings. Two notes of our own may follow: ``[_name=CEST]`` for a fixed offset that has a name, and ``[_fold=1]``
+where the offset does not show the `fold`.
 """
 
 from contextlib import suppress
@@ -12,7 +13,6 @@ from typing import Any
 from urllib.parse import quote, unquote
 lazy import zoneinfo
 
-from durable_queue._core.model.facts import OFFSETS
 from durable_queue._core.util.times import check_instant
 from durable_queue._core.values.hooks import Refusal
 from durable_queue._core.values.passage import reads_exactly
@@ -30,9 +30,11 @@ def write_time(value: Any) -> str | Refusal:
         is_instant = isinstance(value, datetime) and value.utcoffset() is not None
         return _iso_text(value.astimezone(UTC) if is_instant else value)
     text = _iso_text(value)
-    if has_zone and (zone := _note_on(value.tzinfo)):
-        if isinstance(zone, Refusal):
-            return zone
+    if isinstance(zone := _note_on(value.tzinfo) if has_zone else None, Refusal):
+        return zone
+    if zone is None and has_zone and isinstance(value, datetime) and value.utcoffset():
+        zone = value.strftime("%:z")
+    if zone is not None:
         text += f"[{zone}]"
     if value.fold and value.replace(fold=0).utcoffset() == value.utcoffset():
         text += f"[{_FOLD}]"
@@ -67,7 +69,7 @@ def read_time(kind: Any, text: str) -> Any:
     if not text.endswith("]"):
         value = kind.fromisoformat(text)
         is_kept = value.tzinfo is None or value.tzinfo is UTC or not isinstance(value, datetime)
-        return value if is_kept or reads_exactly(OFFSETS) else check_instant(value, "datetime")
+        return value if is_kept or reads_exactly() else check_instant(value, "datetime")
     # The answer does not matter, because release 0.9.0 has stored no notes.
     reads_exactly()
     text, *notes = text.replace("]", "").split("[")
@@ -78,7 +80,7 @@ def read_time(kind: Any, text: str) -> Any:
             value = value.replace(fold=1)
         elif note.startswith(_NAME):
             value = value.replace(tzinfo=timezone(offset, unquote(note.removeprefix(_NAME))))
-        else:
+        elif not note.startswith(("+", "-")):
             value = value.replace(tzinfo=_zone(note))
     is_second_reading = value.utcoffset() != offset and value.replace(fold=1).utcoffset() == offset
     return value.replace(fold=1) if is_second_reading else value

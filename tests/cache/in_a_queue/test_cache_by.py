@@ -266,7 +266,7 @@ async def test_a_result_that_does_not_fit_any_more_fails_the_task(start, first):
     [failed] = await start(edited, edited.bind("ada"))
 
     assert_task(failed, "failed", attempts=1)
-    assert "does not fit the return annotation" in failed.last_failure.error
+    assert "its stored result cannot be read ($: must be" in failed.last_failure.error
     assert "version=" in failed.last_failure.error
     assert calls == ["ada"]
 

@@ -186,7 +186,8 @@ def test_a_result_that_no_longer_fits_the_return_annotation_is_explained(edited)
 
     last = edited(source.format("1").replace("-> object", "-> int"))
 
-    assert last == (1, 1, ["f runs again, because its return annotation has changed."], [])
+    said = "f runs again, because its stored result cannot be read ($: must be an integer, not a string)."
+    assert last == (1, 1, [said], [])
 
 
 def test_a_program_with_more_names_than_are_stored_still_gets_a_line(edited):

@@ -123,8 +123,8 @@ class Fuzzer:
     def _warm_up(self):
         """Load the lazy modules of the library and of pydantic, and read each sample as it is, which must succeed."""
         for module in pkgutil.walk_packages(durable_queue._core.__path__, "durable_queue._core."):
-            if module.name.split(".")[2] in ("values", "model"):
-                importlib.import_module(module.name)
+            # The annotations of a class may load the lazy imports of its own module.
+            importlib.import_module(module.name)
         if "pydantic" in sys.modules:
             importlib.import_module("pydantic").TypeAdapter(int)
         decode_result(self._registry.converter, '{"$py.time": "09:00:00[UTC]"}')

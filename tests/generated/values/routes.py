@@ -1,6 +1,7 @@
 """Sends the value of each case along some routes of a real queue, and judges what arrives."""
 
 import random
+import re
 from collections import Counter
 from dataclasses import dataclass, field
 from itertools import batched
@@ -66,6 +67,9 @@ class Report:
 def _is_fair_refusal(case, route, outcome):
     if route == "registration":
         return "that tell them apart" in str(outcome)
+    # A function that is declared to return a float may return an int, but a type checker refuses such a call too.
+    if re.search(r"this output is of type .*\bfloat\b.*An output is not converted", str(outcome)):
+        return isinstance(outcome, PayloadError)
     is_owed = case.is_promised and (case.is_admitted or route.startswith("step"))
     return isinstance(outcome, PayloadError) and not is_owed
 

@@ -1,5 +1,6 @@
 """Some generated values on every route; ``python -m tests.generated.values`` sends many, and reads damaged ones."""
 
+import re
 import subprocess
 import sys
 from collections import OrderedDict, defaultdict, deque
@@ -95,7 +96,8 @@ async def test_a_queue_that_converts_values_is_noticed():
     ):
         report = await send(range(10), sqlite_file)
 
-    assert any("found:    PayloadError" not in fault for fault in report.faults)
+    found = [re.search(r"found: +(.*)", fault)[1] for fault in report.faults]
+    assert any(not text.startswith("PayloadError") for text in found)
 
 
 async def test_a_queue_that_refuses_too_much_is_noticed():

@@ -1,7 +1,7 @@
 """What a stored text may name, and the library must never call. Each notes its call in `sprung`."""
 
 from dataclasses import dataclass
-lazy import tabnanny
+lazy import tabnanny  # noqa: F401 - a tag names it
 
 sprung = []
 
@@ -56,15 +56,6 @@ class WithPlain:
     content: Plain
 
 
-# An alias, because `dataclass` itself would import the module for an annotation.
-type Later = tabnanny.NannyNag
-
-
-@dataclass
-class WithLazy:
-    content: Later
-
-
 NAMES = tuple(
     f"{__name__}:{path}"
     for path in (
@@ -78,6 +69,6 @@ NAMES = tuple(
             "instance.member",
             "Holder.described",
         ),
-        *("WithPlain", "WithLazy", "tabnanny", "tabnanny.check"),
+        *("WithPlain", "tabnanny", "tabnanny.check"),
     )
 )

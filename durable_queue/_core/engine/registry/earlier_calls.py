@@ -17,11 +17,12 @@ from durable_queue._core.model.facts import CLASS, MAKERS, Facts, decoded, facts
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import Results, filled
 from durable_queue._core.util import json_text
+from durable_queue._core.util.json_text import SCALARS
+from durable_queue._core.util.tags import Tag, content_of
 from durable_queue._core.values import class_names
 from durable_queue._core.values.annotations import (
     alternatives,
     element_types,
-    field_types,
     has_fields,
     is_anything,
     is_array,
@@ -31,6 +32,7 @@ from durable_queue._core.values.annotations import (
     value_type,
 )
 from durable_queue._core.values.earlier_releases import cached_narrowed, name_in_facts
+from durable_queue._core.values.fitting import cached_alternatives, cached_field_types
 from durable_queue._core.values.functions import FunctionCodec
 from durable_queue._core.values.values import holds
 
@@ -88,19 +90,52 @@ def _takes_dict(task_type: TaskType, parameter: str) -> bool:
     return False
 
 
+def was_refused(task: StoredTask, task_type: TaskType) -> bool:
+    """Whether 0.9.0 has refused a call, because a value in it would have come back as a text, a list or the like."""
+    codec = task_type.for_form(task.call_form).codec
+    if (
+        task.takes_outputs
+        or not json_text.has_tags(task.payload_text)
+        or not isinstance(codec, FunctionCodec)
+    ):
+        return False
+    arguments = json_text.decode(task.payload_text)
+    return any(_was_refused(data, codec.type_of(name)) for name, data in arguments.items())
+
+
+def _was_refused(data: Any, declared: Any) -> bool:
+    if type(data) is Tag and not data.name.startswith("numpy:"):
+        kinds = cached_alternatives(declared)
+        if any(map(is_anything, kinds)) or (
+            ":" not in data.name and type(data.content) in SCALARS.intersection(kinds)
+        ):
+            return True
+    members = [pair for pair in members_of(data) if type(pair[1]) not in SCALARS]
+    type_of = _member_types(content_of(data), declared) if members else None
+    return type_of is not None and any(_was_refused(member, type_of(step)) for step, member in members)
+
+
+def _member_types(data: Any, declared: Any) -> Callable[[str | int], Any]:
+    """Return what gives the declared type of each member of a JSON value."""
+    kinds = cached_alternatives(declared)
+    if type(data) is dict and (records := list(filter(is_record, kinds))):
+        fields = {name: hint for kind in records for name, hint in cached_field_types(kind).items()}
+        return lambda step: fields.get(step, _Unknown)
+    for kind in kinds:
+        if holds(kind, data):
+            hints = [value_type(kind)] if type(data) is dict else element_types(kind, len(data))
+            return lambda step: hints[step if type(step) is int else 0]
+    return lambda _: _Unknown
+
+
+class _Unknown:
+    """Stands for the type of a member that the annotation does not describe, such as a field of a subclass."""
+
+
 def _only_subclasses(data: Any, facts: Facts, declared: Any, reader: TaskType) -> Facts:
     """Return the facts without those that 0.9.0 had only for a subclass of the declared class."""
-    kinds = alternatives(declared)
-
-    def type_of(step: str | int) -> Any:
-        for kind in kinds:
-            if is_record(kind) and step in field_types(kind):
-                return field_types(kind)[str(step)]
-            if holds(kind, data):
-                return value_type(kind) if type(data) is dict else element_types(kind, len(data))[int(step)]
-        return Any
-
-    found = _of_members(data, facts, type_of, reader)
+    kinds = cached_alternatives(declared)
+    found = _of_members(data, facts, _member_types(data, declared), reader)
     if makers := found.get(MAKERS):
         narrow = (
             cached_narrowed(reader.returns_of(makers[0]), declared) if makers[0] in reader.all_types else None

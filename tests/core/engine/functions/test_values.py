@@ -505,7 +505,7 @@ async def test_a_dict_with_a_subclass_output_gets_the_typed_dict_that_keeps_its_
         (
             Any,
             Namespace(rate=0.1),
-            "Namespace cannot be stored; convert it to a standard type or a dataclass",
+            "Namespace cannot be stored; convert it, as to a list, a dict or a dataclass",
         ),
         (Any, {"a": 1}.keys(), "dict_keys cannot be stored; convert it"),
         (Any, make_dataclass("Local", [])(), "Local is not declared here.* at the top level of a module"),
