@@ -5,7 +5,8 @@ import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import NamedTuple
+from enum import Enum
+from typing import NamedTuple, cast
 
 from durable_queue._cache.entries import Result, entry_name
 from durable_queue._cache.states import State
@@ -24,9 +25,11 @@ from durable_queue._core.model.facts import (
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import Results, filled
 from durable_queue._core.util.held_paths import parts_of, paths_among
-from durable_queue._core.util.json_text import SCALARS, has_tags, unlimited_text
+from durable_queue._core.util.json_text import SCALARS, has_tags, tag_names, unlimited_text
+from durable_queue._core.values.annotations import has_fields
 from durable_queue._core.values.functions import FunctionCodec
 from durable_queue._core.values.keys import comparable_json
+from durable_queue._core.values.texts import undeclared
 lazy from durable_queue._cache.code.code import Code
 lazy from durable_queue._cache.code.variables import Place
 lazy from durable_queue._core.engine.registry.earlier_calls import (
@@ -35,6 +38,7 @@ lazy from durable_queue._core.engine.registry.earlier_calls import (
     earlier_results,
     was_refused,
 )
+lazy from durable_queue._core.values import class_names
 
 BY_VALUE = "cache_by"
 """Stands where the other entries have their arguments and the digest of their code."""
@@ -125,8 +129,28 @@ def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> 
             f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
             "return something like a text, a number, or a tuple of these"
         ) from error
+    if type(value) not in SCALARS and (kind := _undeclared_class_in(value, task, task_type)):
+        raise PayloadError(
+            f"cache_by of {task.type!r} returned a value of type {kind.__qualname__}, which its parameter does not "
+            "declare as its one class, so the function was not called. Only its data would count, and another class "
+            "may have the same; return something like (type(x).__name__, x.id)"
+        )
     name = _name_by_value(task_type, task_type.version, text, is_exact=_may_differ_in_0_9_0(task))
     return IdentifiedCall(task, name, text, results)
+
+
+def _undeclared_class_in(value: object, task: StoredTask, task_type: TaskType) -> type | None:
+    """Return a class in a value of `cache_by` that the arguments have a tag for, and that its data does not show.
+
+    The name of an entry has no classes, so that renaming one repeats no call.
+    """
+    if not (names := {name for name in tag_names(task.payload_text) if ":" in name}):
+        return None
+    text = undeclared(task_type.codecs.converter).write_unchecked(value)
+    for kind in map(class_names.find, sorted(names & tag_names(text))):
+        if (has_fields(kind) or issubclass(kind, Enum)) and not issubclass(kind, str | int | float | tuple):
+            return cast(type, kind)
+    return None
 
 
 class CachedCall:

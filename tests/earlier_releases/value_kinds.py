@@ -143,10 +143,6 @@ DECLARED = {
         (WITH_OFFSET, WITH_OFFSET.isoformat(timespec="microseconds")),
         tuple[datetime, str],
     ),
-    "zone and its text": (
-        (EVENING, "2030-01-31T20:30:00.000000-05:00[America/New_York]"),
-        tuple[datetime, str],
-    ),
     "zone and a log line": ((EVENING, "started 12:00:00[main]"), tuple[datetime, str]),
     "list for Sequence": ([1, 2], Sequence[int]),
     "tuple for Sequence": ((1, 2), Sequence[int]),

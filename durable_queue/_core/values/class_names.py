@@ -23,13 +23,17 @@ def find(name: str) -> Any:
     """Return what a loaded module has under a name; None if nothing."""
     module, _, path = name.partition(":")
     # The main module first, because a script may import itself once more.
-    for candidate in "__main__", module:
-        if _importable(candidate) == module:
-            found: Any = sys.modules.get(candidate)
-            for step in path.split("."):
-                found = _namespace_of(found).get(step)
-            if found is not None:
-                return found
+    candidates = ["__main__", module] if _importable("__main__") == module else [module]
+    # One process may have started the script with ``-m``, and the other by its path.
+    file = Path(_namespace_of(sys.modules.get("__main__")).get("__file__") or "")
+    if f"/{file.absolute().as_posix()}".endswith(f"/{module.replace('.', '/')}.py"):
+        candidates.append("__main__")
+    for candidate in candidates:
+        found: Any = sys.modules.get(candidate)
+        for step in path.split("."):
+            found = _namespace_of(found).get(step)
+        if found is not None:
+            return found
     return None
 
 

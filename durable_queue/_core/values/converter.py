@@ -208,7 +208,7 @@ _PLAIN: dict[type, Write] = {str: str.__str__, int: int.__int__, float: float.__
 
 def _scalar_reader(plain: type) -> Read:
     def read(value: Any, kind: Any) -> Any:
-        if type(value) is plain and kind is plain:
+        if kind is plain and (type(value) is plain or (plain is float and isinstance(value, float))):
             return value
         # cattrs uses the hook of str or int for their subclasses too, enums among them.
         if isinstance(kind, type) and issubclass(kind, Enum):

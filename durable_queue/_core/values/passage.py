@@ -5,6 +5,7 @@ A cattrs hook gets only a value, and does not know where that value lies or whic
 
 from contextvars import ContextVar
 from enum import Enum, auto
+from typing import Any
 
 from durable_queue._core.model.facts import Facts, facts_at, members_of
 from durable_queue._core.util.json_text import SCALARS
@@ -36,14 +37,16 @@ class Passage:
 
     Attributes:
         needs_exact: whether a read hook has relied on `is_exact`.
+        classes: those that the names of tags have led to.
     """
 
-    __slots__ = ("_objects", "is_exact", "needs_exact", "tags_unions")
+    __slots__ = ("_objects", "classes", "is_exact", "needs_exact", "tags_unions")
 
     def __init__(self, *, is_exact: bool, tags_unions: bool = False) -> None:
         self.is_exact = is_exact
         self.tags_unions = tags_unions
         self.needs_exact = False
+        self.classes: dict[str, Any] = {}
         # By `id`, a JSON object and its facts. The object is kept so that its `id` is not used again.
         self._objects: dict[int, tuple[object, Facts]] = {}
 

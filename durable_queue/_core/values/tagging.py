@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import lru_cache
+from functools import cache
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Any
 from uuid import UUID
@@ -23,7 +23,7 @@ from durable_queue._core.util.json_text import SCALARS, PlainString
 from durable_queue._core.util.tables import is_missing, way_out
 from durable_queue._core.util.tags import WITH_KEYS, Tag
 from durable_queue._core.values import class_names
-from durable_queue._core.values.annotations import has_fields
+from durable_queue._core.values.annotations import cached, has_fields
 from durable_queue._core.values.array_hooks import in_order
 from durable_queue._core.values.hooks import Inside, Refusal, size_with
 from durable_queue._core.values.passage import Passage
@@ -54,7 +54,7 @@ class Tagging:
     """
 
     def __init__(self, converter: cattrs.Converter, passage: Passage, *, is_read_back: bool = True) -> None:
-        self._converter = converter
+        self._hook_of = cache(converter.get_unstructure_hook)
         self._passage = passage
         self._is_read_back = is_read_back
         self._names = dict(_NAMES)
@@ -114,7 +114,7 @@ class Tagging:
 
     def _instance(self, value: Any, depth: int) -> Tag:
         kind = type(value)
-        hook = self._converter.get_unstructure_hook(kind)
+        hook = self._hook_of(kind)
         size = json_text.check_size(self._size + size_with(hook, value))
         if is_missing(value) or (data := hook(value)) is value or type(data) is kind:
             advice = (
@@ -123,7 +123,7 @@ class Tagging:
             raise PayloadError(f"a value of type {kind.__qualname__} cannot be stored; {advice}")
         if kind not in self._names:
             if self._is_read_back:
-                _check_harmless(kind)
+                _harmless(kind)
             # pydantic gives its module a name for `Page[int]` only if that class was made at the top level.
             is_found = class_names.find(class_names.name_of(kind.__module__, kind.__qualname__)) is kind
             named = kind if is_found else without_arguments(kind)
@@ -181,9 +181,9 @@ def built(data: Any, converter: cattrs.Converter, passage: Passage) -> Any:
 def _value_of(name: str, content: Any, converter: cattrs.Converter, passage: Passage) -> Any:
     if name == _SENTINEL:
         return _found(content, sentinel)
-    if ":" in name or _CLASSES.get(name) in (*_WITH_HOOKS, _CLASSES["Path"]):
-        kind = _CLASSES.get(name) or _found(name, type)
-        _check_harmless(kind)
+    if ":" in name or name == "Path" or _CLASSES.get(name) in _WITH_HOOKS:
+        if (kind := passage.classes.get(name)) is None:
+            kind = passage.classes[name] = _harmless(_CLASSES.get(name) or _found(name, type))
         try:
             return converter.structure(content, kind)
         except Exception as error:  # noqa: BLE001  # application hooks may raise anything
@@ -206,9 +206,9 @@ def _value_of(name: str, content: Any, converter: cattrs.Converter, passage: Pas
     return content if kind is dict else kind(content)
 
 
-@lru_cache(1024)
-def _check_harmless(kind: Any) -> None:
-    """Refuse the classes for which the converter would do more than make a value."""
+@cached
+def _harmless(kind: Any) -> Any:
+    """Return a class, or refuse it if the converter would do more for it than make a value."""
     if is_of(kind, "ImportString") or "import_string" in repr(vars(kind).get("__pydantic_core_schema__")):
         raise Refusal(
             f"a value of type {kind.__qualname__} would import a module when it is read; declare that class"
@@ -219,6 +219,7 @@ def _check_harmless(kind: Any) -> None:
         raise Refusal(
             f"a value of type {kind.__qualname__} cannot be stored here; convert it with dict(), or declare that class"
         )
+    return kind
 
 
 def _key_of(text: str, converter: cattrs.Converter, passage: Passage) -> Any:

@@ -28,14 +28,14 @@ SUMMER, SKIPPED, REPEATED = (
         (SUMMER.replace(tzinfo=None, fold=1), "2030-07-01T02:30:00.000000[_fold=1]"),
         (SUMMER.replace(tzinfo=UTC), "2030-07-01T02:30:00.000000+00:00"),
         (SUMMER.replace(tzinfo=ZoneInfo("UTC")), "2030-07-01T02:30:00.000000+00:00[UTC]"),
-        (SUMMER.replace(tzinfo=timezone(TWO_HOURS)), "2030-07-01T02:30:00.000000+02:00"),
+        (SUMMER.replace(tzinfo=timezone(TWO_HOURS)), "2030-07-01T02:30:00.000000+02:00[+02:00]"),
         (SUMMER.replace(tzinfo=timezone(TWO_HOURS, "CEST")), "2030-07-01T02:30:00.000000+02:00[_name=CEST]"),
         (
             SUMMER.replace(tzinfo=timezone(TWO_HOURS, "[a]")),
             "2030-07-01T02:30:00.000000+02:00[_name=%5Ba%5D]",
         ),
         # UTC has no such instant.
-        (datetime.min.replace(tzinfo=timezone(TWO_HOURS)), "0001-01-01T00:00:00.000000+02:00"),
+        (datetime.min.replace(tzinfo=timezone(TWO_HOURS)), "0001-01-01T00:00:00.000000+02:00[+02:00]"),
         (time(2, 30, tzinfo=BERLIN), "02:30:00[Europe/Berlin]"),
         (time(2, 30, fold=1), "02:30:00[_fold=1]"),
         (time(2, 30, tzinfo=timezone(TWO_HOURS, "CEST")), "02:30:00+02:00[_name=CEST]"),

@@ -217,7 +217,7 @@ async def test_unset_fields_outlast_migrate(migrate, expected):
 
 async def test_migrate_may_not_copy_a_model_with_unset_fields_to_another_place():
     """S16.2, S22.12: the task would set the email to None."""
-    with pytest.raises(TaskFailedError, match="would lose its class or its unset fields; move the same dict"):
+    with pytest.raises(TaskFailedError, match="which class or unset fields the copy has; change the"):
         await after_migration(lambda patch: {"changes": dict(patch)})
 
 

@@ -120,7 +120,7 @@ def _member_types(data: Any, declared: Any) -> Callable[[str | int], Any]:
     kinds = cached_alternatives(declared)
     if type(data) is dict and (records := list(filter(is_record, kinds))):
         fields = {name: hint for kind in records for name, hint in cached_field_types(kind).items()}
-        return lambda step: fields.get(step, _Unknown)
+        return lambda step: fields.get(str(step), _Unknown)
     for kind in kinds:
         if holds(kind, data):
             hints = [value_type(kind)] if type(data) is dict else element_types(kind, len(data))

@@ -222,7 +222,9 @@ async def test_cache_by_fails_after_a_rename_and_never_calls_again(result_of, af
     if kept:
         assert await result_of(call) == kept
     else:
-        with pytest.raises(TaskFailedError, match="has completed before, and its stored result does not fit"):
+        with pytest.raises(
+            TaskFailedError, match="has completed before, and its stored result cannot be read"
+        ):
             await result_of(call)
     assert calls == [Cleaning]
 

@@ -163,7 +163,9 @@ async def test_a_subclass_that_is_copied_to_another_place_fails_the_task(migrate
     """It would arrive as its base class."""
     make = making(Circle, CIRCLE)
 
-    with pytest.raises(TaskFailedError, match=r"migrate has copied an object .* move the same dict there"):
+    with pytest.raises(
+        TaskFailedError, match=r"migrate has copied an object .* change the same dict in place"
+    ):
         await migrated(Shape, make.bind().output if is_output else CIRCLE, change, make)
 
 
