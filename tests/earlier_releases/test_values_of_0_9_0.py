@@ -9,7 +9,7 @@ from tests.earlier_releases.releases import run_program
 
 pytestmark = [pytest.mark.slow, pytest.mark.integration]
 
-TOPICS = "values", "cache", "each", "keys", "call", "list", "answers", "times"
+TOPICS = "values", "cache", "each", "keys", "call", "list", "answers", "times", "waiting", "bare"
 
 NOW_REFUSED = "int for IntEnum"
 """0.9.0 has converted this argument, and now the enqueue refuses it."""
@@ -104,6 +104,16 @@ def test_its_entry_stands_for_no_other_time_and_two_zones_are_now_two_calls(go_o
         assert receipts["first"] == left["times"][function]["first"]
         assert receipts["next_again"] == receipts["next"]
         assert len({receipts["first"], receipts["next"], receipts["next_in_tokyo"]}) == 3
+
+
+def test_its_entry_of_cache_by_counts_for_its_waiting_task_and_for_a_new_one(go_on, left):
+    assert list(go_on("finish_waiting")) == [[left["waiting"]] * 2]
+
+
+def test_its_entry_for_a_text_does_not_stand_for_a_date_that_it_has_refused(go_on, left):
+    of_date, of_text = go_on("bare_date", "leave_bare")
+
+    assert of_date != of_text == left["bare"]
 
 
 def test_its_unfinished_runs_repeat_no_completed_call_and_keep_their_idempotency_keys(go_on, left):

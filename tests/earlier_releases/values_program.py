@@ -12,7 +12,7 @@ import sqlite3
 import sys
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import make_dataclass
-from datetime import datetime, timedelta
+from datetime import date, datetime, timedelta
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -521,6 +521,33 @@ later_times = partial(
     next_in_tokyo=NEXT_EVENING.astimezone(TOKYO),
     next_again=NEXT_EVENING,
 )
+
+
+async def leave_waiting():
+    """Leave a call that has completed, and a waiting task for the same call."""
+    async with opened("waiting", [by_text]) as queue:
+        await queue.start()
+        sent = await queue.result(await queue.enqueue(by_text.bind(EVENING)))
+    async with opened("waiting", [by_text]) as queue:
+        await queue.enqueue(by_text.bind(EVENING))
+    return sent
+
+
+async def finish_waiting():
+    async with opened("waiting", [by_text]) as queue:
+        [waiting] = await queue.get_tasks(status="pending")
+        await queue.start()
+        return [await queue.result(one) for one in (waiting.id, await queue.enqueue(by_text.bind(EVENING)))]
+
+
+async def call_bare(value):
+    async with opened("bare", [pay_bare]) as queue:
+        await queue.start()
+        return await queue.result(await queue.enqueue(pay_bare.bind("label", value)))
+
+
+leave_bare = partial(call_bare, "2030-01-31")
+bare_date = partial(call_bare, date(2030, 1, 31))
 
 if __name__ == "__main__":
     logging.disable()

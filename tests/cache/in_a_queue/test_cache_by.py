@@ -5,7 +5,9 @@ import functools
 import math
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
+from enum import Enum, IntEnum
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -16,7 +18,7 @@ from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue.testing import run_until_idle
 from tests.core.engine.common import HOUR, assert_task, atomic_only, leave_running, tries
 from tests.core.engine.effects import effects_of
-from tests.core.engine.functions.samples import calls
+from tests.core.engine.functions.samples import calls, reading
 from tests.encryption.support import both, old
 from tests.helpers.support import ThirteenMethodStorage, Work
 from tests.helpers.waiting import eventually
@@ -28,6 +30,32 @@ pytestmark = atomic_only
 class Row:
     address: str
     name: str = ""
+
+
+@dataclass
+class Order:
+    amount: float
+
+
+@dataclass
+class Refund(Order):
+    pass
+
+
+class Size(Enum):
+    SMALL = 1
+
+
+class Speed(Enum):
+    SLOW = 1
+
+
+class Level(IntEnum):
+    LOW = 1
+
+
+def by_itself(declared, **options):
+    return reading(declared, **{"cache_by": lambda value: ("key", value)} | options)
 
 
 def sender(body=None, **options):
@@ -94,6 +122,34 @@ async def test_it_gets_outputs_and_defaults(start):
     await start(send, send.bind("ada", host="old"), send.bind("bob"))
 
     assert sorted(calls) == ["ada", "bob", "bob"]
+
+
+@pytest.mark.parametrize(
+    ("declared", "one", "other"),
+    [(Order, Order(3), Order(3.0)), (int, 1, Level.LOW), (Any, [1], (1.0,))],
+    ids=str,
+)
+async def test_values_with_the_same_data_are_one_call(start, declared, one, other):
+    """S29.21."""
+    send = by_itself(declared)
+
+    records = await start(send, send.bind(one)) + await start(send, send.bind(other))
+
+    assert [(each.result, each.skipped) for each in records] == [(repr(one), False), (repr(one), True)]
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"), [(Order, Refund(3)), (Any, [Order(3)]), (Size | Speed, Speed.SLOW)], ids=str
+)
+async def test_a_value_whose_data_does_not_show_its_class_fails_the_task(start, declared, value):
+    """S29.21: a refund would otherwise be skipped because of an order."""
+    refused, by_name = by_itself(declared), by_itself(declared, cache_by=lambda value: repr(value))  # noqa: PLW0108
+
+    [record] = await start(refused, refused.bind(value))
+
+    assert (record.status, calls) == (TaskStatus.FAILED, [])
+    assert "return something like (type(x).__name__, x.id)" in record.last_failure.error
+    assert (await start(by_name, by_name.bind(value)))[0].result == repr(value)
 
 
 async def test_none_means_that_the_call_is_not_cached(start, caplog):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date, datetime
 from pathlib import Path
@@ -204,3 +204,8 @@ def test_a_payload_with_the_fields_of_two_classes_is_refused():
 
     assert undecodable(task_with(Square | Circle), text).startswith("$.field.radius: is stored, but Square")
     assert undecodable(task_with(Circle | Square), text).startswith("$.field.side: is stored, but Circle")
+
+
+@pytest.mark.parametrize("value", [[1], (1,)])
+def test_a_list_and_a_tuple_stay_apart_where_both_members_take_both(value):
+    assert repr(arrived(Collection[object | int] | tuple[int, ...], value)) == repr(value)

@@ -1,5 +1,8 @@
 """An array of numpy needs no hooks, and keeps its dtype and its shape."""
 
+import os
+import subprocess
+import sys
 from typing import Any
 
 import numpy as np
@@ -7,6 +10,9 @@ import numpy.typing as npt
 import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, TaskContext, task
+from durable_queue.testing import outline
+from tests.architecture.sources import ROOT
+from tests.core.engine.functions.samples import reading
 from tests.helpers.payload_samples import arrived, codec_of, refused, task_with, undecodable, with_hooks
 
 GRID = np.arange(12).reshape(3, 4)
@@ -101,3 +107,32 @@ def test_the_hooks_of_the_application_win_as_long_as_they_keep_the_dtype():
     assert codec.encode(kind(np.array([1, 2]))) == '{"field":[1,2]}'
     assert content(codec.decode('{"field":[1,2]}').field) == content(np.array([1, 2]))
     assert refused(kind(np.array([1, 2], np.int8)), converter).startswith("$.field: ")
+
+
+IMPORTS_LATE = """
+from durable_queue import run, task
+
+@task(cache="arguments")
+def mean(numbers: list[float]) -> float:
+    import numpy
+    print("called")
+    return numpy.mean(numbers)
+
+print(repr(run(mean.bind([1, 2]), "state.db")))
+"""
+
+
+def test_a_cached_result_is_read_before_its_function_has_imported_numpy(tmp_path):
+    command, environment = [sys.executable, "-c", IMPORTS_LATE], os.environ | {"PYTHONPATH": str(ROOT)}
+
+    printed = [subprocess.check_output(command, cwd=tmp_path, env=environment, text=True) for _ in range(2)]
+
+    assert printed == ["called\nnp.float64(1.5)\n", "np.float64(1.5)\n"]
+
+
+def test_the_outlines_of_calls_with_arrays_can_be_compared():
+    def of(array):
+        return outline(reading(Any).bind(array))
+
+    assert of(GRID) == of(GRID.copy())
+    assert of(GRID) != of(GRID.astype("f4"))

@@ -13,7 +13,17 @@ import cattrs
 import pydantic
 import pytest
 from cattrs.gen import override
-from pydantic import AnyUrl, BaseModel, Field, HttpUrl, PositiveInt, Secret, SecretBytes, SecretStr
+from pydantic import (
+    AnyUrl,
+    BaseModel,
+    Field,
+    HttpUrl,
+    ImportString,
+    PositiveInt,
+    Secret,
+    SecretBytes,
+    SecretStr,
+)
 
 from durable_queue._core.util import json_text
 from durable_queue._core.values.codec import decode_result
@@ -238,10 +248,28 @@ def test_decoding_is_strict_and_validates(kind, stored, message):
     assert undecodable(kind, json.dumps(stored)) == message
 
 
+class Lenient(BaseModel, extra="ignore"):
+    pass
+
+
+class Plugin(BaseModel):
+    hook: ImportString
+
+
 def test_a_stored_field_that_a_model_has_lost_is_refused_unless_it_takes_extras():
     """S1.11: also if the model would ignore it."""
     assert undecodable(Cat, '{"gone":1}').startswith("$.gone: is stored, but Cat has no such field")
     assert codec_of(Open).decode('{"gone":1}') == Open(gone=1)
+    assert undecodable(Lenient, '{"gone":1}').startswith("$.gone: is stored, but Lenient has no such field")
+
+
+def test_a_model_that_imports_a_module_must_be_declared():
+    """S22.13: stored data could otherwise choose that module."""
+    plugin = Plugin(hook="os.path")
+
+    assert (
+        "would import a module when it is read" in refusal(encode_result, make_converter(), [plugin]).reason
+    )
 
 
 @pytest.mark.parametrize("make", [make_converter, cattrs.Converter])

@@ -6,6 +6,8 @@ import uuid
 from collections import defaultdict, deque
 from collections.abc import MutableSequence, Sequence
 from dataclasses import dataclass, field
+from datetime import date
+from decimal import Decimal
 from functools import cached_property
 
 import attrs
@@ -119,6 +121,27 @@ class Ticket:
     @cached_property
     def token(self):
         return uuid.uuid4()
+
+
+class Price(Decimal):
+    pass
+
+
+class Holiday(date):
+    pass
+
+
+@dataclass
+class Pages(list):
+    title: str
+
+
+@dataclass
+class Login:
+    token: str | None = None
+
+    def __getstate__(self):
+        return {"token": None}
 
 
 def changed(value, **attributes):
@@ -239,7 +262,8 @@ async def test_an_object_that_all_rows_refer_to_is_compared_once(make_queue):
     rows = [Row(number) for number in range(50)]
     await make_queue(tasks=[count]).enqueue(count.bind(rows))
 
-    assert len(comparisons) == 1
+    # With the copy that `bind` makes, and with what is read back.
+    assert len(comparisons) == 2
 
 
 async def test_an_annotation_need_not_be_hashable(result_of):
@@ -264,3 +288,26 @@ async def test_a_defaultdict_gets_the_class_of_its_values_as_its_factory(result_
         return groups["new"]
 
     assert await result_of(missing.bind(defaultdict(list))) == []
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"), [(Decimal, Price("1.5")), (date, Holiday(2030, 1, 1))], ids=["Decimal", "date"]
+)
+async def test_an_attribute_of_a_subclass_of_a_scalar_is_refused(result_of, declared, value):
+    """`deepcopy` drops it for a date."""
+    with pytest.raises(PayloadError, match=rf"^\$\.value\.note: {LOST}"):
+        await result_of(reading(declared).bind(changed(value, note="n")))
+
+
+async def test_elements_beside_fields_are_refused(result_of):
+    (pages := Pages("title")).append(1)
+
+    with pytest.raises(PayloadError, match="has elements beside its fields"):
+        await result_of(reading(Pages).bind(pages))
+
+
+async def test_what_a_copy_would_lose_arrives_or_is_refused(result_of):
+    """S1.6: `bind` copies its arguments."""
+    assert await passed_through(result_of, list[Login], [Login("t")]) == [Login("t")]
+    with pytest.raises(PayloadError, match="IsoCalendarDate cannot be stored"):
+        await passed_through(result_of, typing.Any, date(2030, 1, 1).isocalendar())

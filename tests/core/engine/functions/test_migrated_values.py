@@ -51,6 +51,16 @@ class Row:
     size: tuple[int, int]
 
 
+@dataclass
+class Keep(Shape):
+    pass
+
+
+@dataclass
+class Delete(Shape):
+    pass
+
+
 CIRCLE, CIRCLE_AS_JSON = Circle("c", 2), {"name": "c", "radius": 2}
 
 
@@ -164,7 +174,7 @@ async def test_a_subclass_that_is_copied_to_another_place_fails_the_task(migrate
     make = making(Circle, CIRCLE)
 
     with pytest.raises(
-        TaskFailedError, match=r"migrate has copied an object .* change the same dict in place"
+        TaskFailedError, match=r"migrate has copied an object, .* change the same dict in place"
     ):
         await migrated(Shape, make.bind().output if is_output else CIRCLE, change, make)
 
@@ -175,3 +185,34 @@ async def test_a_subclass_that_is_copied_in_its_place_keeps_its_class(make_queue
 
     async with make_queue(tasks=[new]) as queue:
         assert await queue.result(task_id) == repr(CIRCLE)
+
+
+async def migrated_in_place(make_queue, shapes, change):
+    old = reading(list[Shape])
+    new = reading(list[Shape], version=2, migrate=lambda payload, _: {"value": change(payload["value"])})
+    task_id = await make_queue(tasks=[old]).enqueue(old.bind(shapes))
+    async with make_queue(tasks=[new]) as queue:
+        return await queue.result(task_id)
+
+
+@pytest.mark.parametrize("pick", [slice(1, None), slice(None, None, -1)], ids=["filtered", "reordered"])
+async def test_a_copy_never_takes_the_class_of_the_element_that_had_its_index(make_queue, pick):
+    with pytest.raises(TaskFailedError, match="migrate has copied an object"):
+        await migrated_in_place(
+            make_queue, [Delete("a"), Keep("b")], lambda shapes: list(map(dict, shapes[pick]))
+        )
+
+
+async def test_an_element_that_is_copied_at_its_index_keeps_its_class(make_queue):
+    shapes = [Delete("a"), Keep("b")]
+
+    assert await migrated_in_place(make_queue, shapes, copy.deepcopy) == repr(shapes)
+
+
+async def test_a_class_that_is_gone_fails_the_task_after_migrate_too(make_queue, monkeypatch):
+    def change(shapes):
+        monkeypatch.delitem(globals(), "Keep")
+        return shapes
+
+    with pytest.raises(TaskFailedError, match=r":Keep', which is not defined here"):
+        await migrated_in_place(make_queue, [Keep("b")], change)

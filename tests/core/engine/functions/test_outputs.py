@@ -102,6 +102,11 @@ CONTAINERS = [
     (Counter[str], lambda number, _: Counter({"tea": number})),
     (dict[str, int], lambda number, _: Counter({"tea": number})),
     (dict[int, date], lambda _, day: {10: day, 9: DAY}),
+    (list[int] | tuple[int, ...], lambda number, _: (number,)),
+    (tuple[int, ...] | list[int], lambda number, _: [number]),
+    (list[str] | list[date], lambda _, day: [day]),
+    (dict[int, int] | dict[str, int], lambda number, _: {"1": number}),
+    (dict[str, int] | dict[int, int], lambda number, _: {1: number}),
     (Any, lambda number, day: {1: (number, [frozendict({DAY: day})]), "1": OrderedDict(b=day, a=HOUR)}),
 ]
 

@@ -1,6 +1,9 @@
 """Values that no annotation describes, data that looks like their tags, and sentinels."""
 
+import os
+import subprocess
 import sys
+from collections import namedtuple
 from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
@@ -10,11 +13,13 @@ from typing import Any
 import pytest
 
 from durable_queue import PayloadError, TaskContext, task
+from tests.architecture.sources import ROOT
 from tests.core.engine.common import atomic_only, memory_only
 from tests.core.engine.functions.samples import Page, echo, making, reading
 
 MISSING = sentinel("MISSING")
 OTHER = sentinel("OTHER")
+Size = namedtuple("Size", "width height")  # noqa: PYI024 - it has no annotations
 
 VALUES = [
     timedelta(seconds=30),
@@ -25,6 +30,7 @@ VALUES = [
     {"due": date(2030, 1, 31)},
     {1: {2}, (3, 4): frozendict(a=range(5))},
     Page("a", 1),
+    Size(640, 480),
     MISSING,
 ]
 LOOKALIKES = [
@@ -156,3 +162,44 @@ async def test_a_cached_function_may_have_a_sentinel_as_a_default(make_queue, ca
 async def test_a_sentinel_that_does_not_fit_or_cannot_be_found_is_refused(result_of, declared, value, said):
     with pytest.raises(PayloadError, match=rf"^\$\.value: {said}"):
         await result_of(reading(declared).bind(value))
+
+
+@memory_only
+async def test_the_path_of_an_error_shows_no_key_that_is_a_number(result_of):
+    """S1.8."""
+    with pytest.raises(PayloadError, match=r"^\$\.value\.\*: a value of type object"):
+        await result_of(reading(Any).bind({4111: object()}))
+
+
+TOOL = """
+from dataclasses import dataclass
+from durable_queue import BlockingQueue, task
+
+@dataclass
+class Row:
+    name: str
+
+@task
+def make():
+    return Row("a")
+
+with BlockingQueue("queue.db", tasks=[make]) as queue:
+    print(queue.result(queue.enqueue(make.bind().options(key="only one"))))
+"""
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("module", ["__main__", "tool"])
+@pytest.mark.parametrize("order", [1, -1], ids=["-m first", "path first"])
+def test_a_script_finds_its_classes_however_it_was_started(tmp_path, module, order):
+    (tmp_path / "app").mkdir()
+    (tmp_path / "app" / f"{module}.py").write_text(TOOL)
+    starts = [["-m", f"app.{module}"], [f"app/{module}.py"]][::order]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+
+    printed = [
+        subprocess.check_output([sys.executable, *start], cwd=tmp_path, env=environment, text=True)
+        for start in starts
+    ]
+
+    assert printed == ["Row(name='a')\n"] * 2
