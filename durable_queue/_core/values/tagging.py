@@ -5,7 +5,7 @@ are built here. Everything else is built by the converter, so a tag can make not
 """
 
 from collections import ChainMap, Counter, OrderedDict, defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -25,7 +25,7 @@ from durable_queue._core.util.tags import WITH_KEYS, Tag
 from durable_queue._core.values import class_names
 from durable_queue._core.values.annotations import cached, has_fields
 from durable_queue._core.values.array_hooks import in_order
-from durable_queue._core.values.hooks import Inside, Refusal, size_with
+from durable_queue._core.values.hooks import Inside, Refusal, Write, size_with
 from durable_queue._core.values.passage import Passage
 from durable_queue._core.values.pydantic import is_of, without_arguments
 
@@ -54,7 +54,7 @@ class Tagging:
     """
 
     def __init__(self, converter: cattrs.Converter, passage: Passage, *, is_read_back: bool = True) -> None:
-        self._hook_of = cache(converter.get_unstructure_hook)
+        self._hook_of: Callable[[Any], Write] = cache(converter.get_unstructure_hook)
         self._passage = passage
         self._is_read_back = is_read_back
         self._names = dict(_NAMES)
