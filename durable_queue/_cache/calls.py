@@ -2,11 +2,10 @@
 
 import json
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from enum import Enum
-from typing import NamedTuple, cast
+from typing import NamedTuple
 
 from durable_queue._cache.entries import Result, entry_name
 from durable_queue._cache.states import State
@@ -25,20 +24,18 @@ from durable_queue._core.model.facts import (
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import Results, filled
 from durable_queue._core.util.held_paths import parts_of, paths_among
-from durable_queue._core.util.json_text import SCALARS, has_tags, tag_names, unlimited_text
-from durable_queue._core.values.annotations import has_fields
+from durable_queue._core.util.json_text import SCALARS, has_tags, unlimited_text
 from durable_queue._core.values.functions import FunctionCodec
 from durable_queue._core.values.keys import comparable_json
-from durable_queue._core.values.texts import undeclared
 lazy from durable_queue._cache.code.code import Code
 lazy from durable_queue._cache.code.variables import Place
+lazy from durable_queue._cache.key_classes import classes_in, declared_classes
 lazy from durable_queue._core.engine.registry.earlier_calls import (
     earlier_payload,
     earlier_record,
     earlier_results,
     was_refused,
 )
-lazy from durable_queue._core.values import class_names
 
 BY_VALUE = "cache_by"
 """Stands where the other entries have their arguments and the digest of their code."""
@@ -52,21 +49,27 @@ class IdentifiedCall(NamedTuple):
         name: the name of its entry in the cache.
         value: what `cache_by` has returned, as JSON.
         results: those of the outputs among its arguments.
+        classes: those in the value that its JSON does not show.
+        undeclared: those of them that count for the name.
     """
 
     task: StoredTask
     name: str
     value: str
     results: Results | None
+    classes: set[type]
+    undeclared: set[type]
 
     def other_names(self, task_type: TaskType) -> dict[str, int]:
         """Return the names of the other entries that count for it, the latest one first, each with its version."""
         names, earlier = {}, self._value_in_0_9_0(task_type)
         oldest = task_type.version if task_type.migrate is None else 1
         for version in range(task_type.version, oldest - 1, -1):
-            names[_name_by_value(task_type, version, self.value, is_exact=True)] = version
+            # The second name is from before the parameters had their annotations.
+            for classes in self.undeclared, self.classes:
+                names[_name_by_value(task_type, version, self.value, classes)] = version
             if earlier is not None:
-                names[_name_by_value(task_type, version, earlier, is_exact=False)] = version
+                names[entry_name(task_type.name, version, BY_VALUE, earlier)] = version
         names.pop(self.name, None)
         return names
 
@@ -82,17 +85,15 @@ class IdentifiedCall(NamedTuple):
         return call and call.value
 
 
-def _name_by_value(task_type: TaskType, version: int, value: str, *, is_exact: bool) -> str:
-    """Return the name for a value of `cache_by`, given whether release 0.9.0 had other arguments for the call.
+def _name_by_value(task_type: TaskType, version: int, value: str, classes: Iterable[type]) -> str:
+    """Return the name for a value of `cache_by`.
 
-    If it had, such as a datetime in UTC, the same value may have stood for another call there. So such calls have names
-    of their own, and find the entries of that release under the value that they had in it.
+    It is none that release 0.9.0 has used. There the same value may have stood for another call, as with the date of a
+    datetime that had been turned into UTC.
     """
-    if not is_exact:
-        return entry_name(task_type.name, version, BY_VALUE, value)
     # An int for `float` stays an int, also in the field of an object.
     data = json.loads(value, parse_float=lambda text: int(one) if (one := float(text)).is_integer() else one)
-    return entry_name(task_type.name, version, BY_VALUE, data, EXACT)
+    return entry_name(task_type.name, version, BY_VALUE, data, sorted(kind.__name__ for kind in classes))
 
 
 def _may_differ_in_0_9_0(task: StoredTask) -> bool:
@@ -129,28 +130,11 @@ def identify(task: StoredTask, task_type: TaskType, results: Results | None) -> 
             f"cache_by of {task.type!r} returned a value that cannot be stored, so the function was not called; "
             "return something like a text, a number, or a tuple of these"
         ) from error
-    if type(value) not in SCALARS and (kind := _undeclared_class_in(value, task, task_type)):
-        raise PayloadError(
-            f"cache_by of {task.type!r} returned a value of type {kind.__qualname__}, which its parameter does not "
-            "declare as its one class, so the function was not called. Only its data would count, and another class "
-            "may have the same; return something like (type(x).__name__, x.id)"
-        )
-    name = _name_by_value(task_type, task_type.version, text, is_exact=_may_differ_in_0_9_0(task))
-    return IdentifiedCall(task, name, text, results)
-
-
-def _undeclared_class_in(value: object, task: StoredTask, task_type: TaskType) -> type | None:
-    """Return a class in a value of `cache_by` that the arguments have a tag for, and that its data does not show.
-
-    The name of an entry has no classes, so that renaming one repeats no call.
-    """
-    if not (names := {name for name in tag_names(task.payload_text) if ":" in name}):
-        return None
-    text = undeclared(task_type.codecs.converter).write_unchecked(value)
-    for kind in map(class_names.find, sorted(names & tag_names(text))):
-        if (has_fields(kind) or issubclass(kind, Enum)) and not issubclass(kind, str | int | float | tuple):
-            return cast(type, kind)
-    return None
+    classes = undeclared = set() if type(value) in SCALARS else classes_in(value)
+    if classes and isinstance(codec := task_type.for_form(task.call_form).codec, FunctionCodec):
+        undeclared = classes - declared_classes(codec, vars(arguments))
+    name = _name_by_value(task_type, task_type.version, text, undeclared)
+    return IdentifiedCall(task, name, text, results, classes, undeclared)
 
 
 class CachedCall:

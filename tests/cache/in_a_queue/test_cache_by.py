@@ -3,22 +3,24 @@
 import asyncio
 import functools
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime
 from enum import Enum, IntEnum
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
 from durable_queue import RateLimit, TaskContext, TaskStatus, task
-from durable_queue._cache.entries import results_in
+from durable_queue._cache.calls import BY_VALUE
+from durable_queue._cache.entries import Result, results_in, text_of
 from durable_queue._core.engine.handlers.context import backend_of
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue.testing import run_until_idle
 from tests.core.engine.common import HOUR, assert_task, atomic_only, leave_running, tries
 from tests.core.engine.effects import effects_of
-from tests.core.engine.functions.samples import calls, reading
+from tests.core.engine.functions.samples import calls, making, reading
 from tests.encryption.support import both, old
 from tests.helpers.support import ThirteenMethodStorage, Work
 from tests.helpers.waiting import eventually
@@ -40,6 +42,11 @@ class Order:
 @dataclass
 class Refund(Order):
     pass
+
+
+@dataclass
+class Letter:
+    about: Order
 
 
 class Size(Enum):
@@ -138,18 +145,66 @@ async def test_values_with_the_same_data_are_one_call(start, declared, one, othe
     assert [(each.result, each.skipped) for each in records] == [(repr(one), False), (repr(one), True)]
 
 
+@pytest.mark.parametrize("is_output", [False, True], ids=["argument", "output"])
 @pytest.mark.parametrize(
-    ("declared", "value"), [(Order, Refund(3)), (Any, [Order(3)]), (Size | Speed, Speed.SLOW)], ids=str
+    ("declared", "one", "other"),
+    [
+        (Order, Order(3), Refund(3)),
+        (Any, {"of": [Order(3)]}, {"of": [Refund(3)]}),
+        (Letter, Letter(Order(3)), Letter(Refund(3))),
+        (Size | Speed, Size.SMALL, Speed.SLOW),
+    ],
+    ids=["subclass", "no annotation", "field", "enums"],
 )
-async def test_a_value_whose_data_does_not_show_its_class_fails_the_task(start, declared, value):
-    """S29.21: a refund would otherwise be skipped because of an order."""
-    refused, by_name = by_itself(declared), by_itself(declared, cache_by=lambda value: repr(value))  # noqa: PLW0108
+async def test_classes_with_the_same_data_are_two_calls(make_queue, declared, one, other, is_output):
+    """S29.21."""
+    send, makers = by_itself(declared), [making(declared, one, "one"), making(declared, other, "other")]
+    arguments = [make.bind().output for make in makers] if is_output else [one, other]
 
-    [record] = await start(refused, refused.bind(value))
+    async with make_queue(tasks=[send, *makers]) as queue:
+        results = [await queue.result(await queue.enqueue(send.bind(each))) for each in [*arguments, other]]
 
-    assert (record.status, calls) == (TaskStatus.FAILED, [])
-    assert "return something like (type(x).__name__, x.id)" in record.last_failure.error
-    assert (await start(by_name, by_name.bind(value)))[0].result == repr(value)
+    assert (results, calls.count("read")) == ([repr(one), repr(other), repr(other)], 2)
+
+
+@pytest.mark.parametrize("first", [Any, list[Letter]], ids=["annotated later", "renamed"])
+async def test_declaring_a_class_or_renaming_a_declared_one_repeats_no_call(start, first):
+    """S29.21."""
+    bill = make_dataclass("Bill", [("amount", float)])
+    note = make_dataclass("Note", [("about", bill)])
+    value = Letter(Order(3)) if first is Any else note(bill(3))
+    before, after = by_itself(first), by_itself(list[type(value)])
+
+    await start(before, before.bind([Letter(Order(3))]))
+    [record] = await start(after, after.bind([value]))
+
+    assert (record.skipped, calls) == (True, ["read"])
+
+
+async def test_calls_with_one_value_take_turns_whatever_their_other_arguments_are(make_queue):
+    """S29.21: release 0.9.0 would have read only one of these amounts otherwise."""
+
+    @task(cache_by=lambda address: address)
+    async def pay(address: str, amount: float) -> None:
+        calls.append(address)
+        await asyncio.sleep(0)
+
+    async with make_queue(tasks=[pay], max_concurrent_tasks=2) as queue:
+        await queue.enqueue_all([pay.bind("ada", 10), pay.bind("ada", 10.5)])
+        await run_until_idle(queue)
+
+    assert calls == ["ada"]
+
+
+async def test_a_date_stands_for_no_call_that_has_it_only_in_utc(start):
+    """S29.21: in release 0.9.0 it did."""
+    send = by_itself(datetime, cache_by=lambda value: value.date())
+    evening = datetime(2030, 1, 1, 20, tzinfo=ZoneInfo("America/New_York"))
+
+    await start(send, send.bind(datetime(2030, 1, 2, tzinfo=UTC)))
+    await start(send, send.bind(evening))
+
+    assert calls == ["read", "read"]
 
 
 async def test_none_means_that_the_call_is_not_cached(start, caplog):
@@ -340,15 +395,39 @@ async def test_a_call_takes_the_result_that_cache_has_stored_and_keeps_it(start,
     assert calls == ["ada", "bob", "bob"]
 
 
+VALUES = [
+    "ada",
+    ("ada", 7, None, True),
+    {"b": {2.0, 1.5}, "a": [Row("é"), Path("a"), math.inf]},
+    (date(2030, 1, 2), datetime(2030, 1, 2, tzinfo=UTC)),
+]
+NAMES_IN_0_9_0 = [
+    "56511c73bcaccbc561d93ebd900f8491befa8e12",
+    "afd74125840a33a789d7dabaac421775859bb595",
+    "2abef4c7b1e9cc011686b1305c60ba9669add163",
+    "7409e569cb522efe77975cb0c6e563ede809f647",
+]
 NAMES = [
-    ("ada", "56511c73bcaccbc561d93ebd900f8491befa8e12"),
-    (("ada", 7, None, True), "afd74125840a33a789d7dabaac421775859bb595"),
-    ({"b": {2.0, 1.5}, "a": [Row("é"), Path("a"), math.inf]}, "2abef4c7b1e9cc011686b1305c60ba9669add163"),
-    ((date(2030, 1, 2), datetime(2030, 1, 2, tzinfo=UTC)), "7409e569cb522efe77975cb0c6e563ede809f647"),
+    "ad75bf30b9097dc86a5bf9c4ba2a3e7778d8ec56",
+    "561e22cb3c0b9b1efd283dfb0b17d9a5155e92d7",
+    "8aa05add6a60e9badc2729a6726e4aaf29ca7675",
+    "21438cdb84ad23b1b6febab83262713708520673",
 ]
 
 
-@pytest.mark.parametrize(("value", "name"), NAMES)
+@pytest.mark.parametrize(("value", "name"), list(zip(VALUES, NAMES_IN_0_9_0, strict=True)))
+async def test_an_entry_counts_under_the_name_that_0_9_0_has_given_it(start, storage, clock, value, name):
+    """S29.20, S29.21."""
+    send = sender(cache_by=lambda address: value)
+    text = text_of(Result(BY_VALUE, result_text='"then"'), ())
+    await storage.apply([SaveEntry(CacheEntry(name, text, clock.now()))])
+
+    [record] = await start(send, send.bind("ada"))
+
+    assert (record.result, calls) == ("then", [])
+
+
+@pytest.mark.parametrize(("value", "name"), list(zip(VALUES, NAMES, strict=True)))
 async def test_the_names_of_entries_are_a_stored_format(start, storage, clock, value, name):
     """S29.20, S29.22: and a damaged entry does not make the call run again."""
     send = sender(cache_by=lambda address: value)

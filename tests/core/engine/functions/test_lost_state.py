@@ -311,3 +311,13 @@ async def test_what_a_copy_would_lose_arrives_or_is_refused(result_of):
     assert await passed_through(result_of, list[Login], [Login("t")]) == [Login("t")]
     with pytest.raises(PayloadError, match="IsoCalendarDate cannot be stored"):
         await passed_through(result_of, typing.Any, date(2030, 1, 1).isocalendar())
+
+
+@pytest.mark.parametrize("kind", [Login, Page], ids=["__getstate__", "lock"])
+async def test_a_later_change_does_not_reach_a_value_that_has_no_deep_copy(result_of, kind):
+    """S1.6."""
+    values = [kind("a")]
+    call = reading(list[kind]).bind(values)
+    values.append(changed(values[0], token="b", title="b"))
+
+    assert await result_of(call) == repr([kind("a")])

@@ -168,7 +168,7 @@ async def test_migrate_may_change_a_value_or_return_a_new_one(migrated, declared
 
 
 @pytest.mark.parametrize("is_output", [False, True], ids=["argument", "output"])
-@pytest.mark.parametrize("change", [dict, copy.deepcopy])
+@pytest.mark.parametrize("change", [dict, lambda shape: {**shape, "radius": 5}], ids=["same", "changed"])
 async def test_a_subclass_that_is_copied_to_another_place_fails_the_task(migrated, change, is_output):
     """It would arrive as its base class."""
     make = making(Circle, CIRCLE)
@@ -216,3 +216,30 @@ async def test_a_class_that_is_gone_fails_the_task_after_migrate_too(make_queue,
 
     with pytest.raises(TaskFailedError, match=r":Keep', which is not defined here"):
         await migrated_in_place(make_queue, [Keep("b")], change)
+
+
+async def test_copies_with_a_changed_field_keep_their_classes_if_another_field_shows_their_order(make_queue):
+    def enlarge(shapes):
+        return [shape | {"radius": 9} for shape in shapes]
+
+    arrived = await migrated_in_place(make_queue, [Circle("a", 1), Circle("b", 1)], enlarge)
+
+    assert arrived == repr([Circle("a", 9), Circle("b", 9)])
+
+
+async def test_a_deep_copy_keeps_each_class_wherever_it_is_moved(migrated):
+    value = {"day": DAY, "rows": [(Path("a"), Decimal(1)), {2}, CIRCLE]}
+
+    assert await migrated(Any, value, copy.deepcopy) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("value", "kind", "arrives"), [({2, 1}, list, [1, 2]), (DAY, str, "2030-01-02")], ids=str
+)
+async def test_a_value_may_be_converted_to_its_stored_form_in_its_place(make_queue, value, kind, arrives):
+    old = reading(Any)
+    new = reading(kind, version=2, migrate=lambda payload, _: {"value": kind(payload["value"])})
+    task_id = await make_queue(tasks=[old]).enqueue(old.bind(value))
+
+    async with make_queue(tasks=[new]) as queue:
+        assert await queue.result(task_id) == repr(arrives)
