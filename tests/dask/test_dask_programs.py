@@ -52,7 +52,7 @@ async def main():
             retry_if=lambda error: bool(print(error.args[0] is Reason.FREE)),
         )
         await queue.wait(await queue.enqueue(Price(0)))
-        print((await queue.result(await queue.enqueue(Price(3))))["net"])
+        print((await queue.result(await queue.enqueue(Price(3)))).net)
 
 asyncio.run(main())
 rate = 2

@@ -23,6 +23,7 @@ RELEASED = {
     3: "9b9c8141129edb97",
     4: "d54f6aab0a27844c",
     5: "a08d329818b51082",
+    6: "171b1c3877f8e3e1",
 }
 ALL_VERSIONS = [(version,) for version in RELEASED]
 
@@ -87,12 +88,12 @@ async def test_a_migration_is_whole_or_nothing_and_keeps_the_tasks(
 
 async def test_a_newer_schema_is_refused(open_postgres, postgres, schema):
     async with open_postgres():
-        postgres.execute(f"INSERT INTO {schema}.durable_queue_migrations VALUES (7)")
+        postgres.execute(f"INSERT INTO {schema}.durable_queue_migrations VALUES (99)")
 
     error = await refusal(open_postgres())
 
     assert isinstance(error, SchemaTooNewError)
-    assert (error.found, error.supported) == (7, _schema.VERSION)
+    assert (error.found, error.supported) == (99, _schema.VERSION)
     assert "upgrade durable-queue" in str(error)
 
 

@@ -17,6 +17,7 @@ from durable_queue import BlockingQueue
 from durable_queue.encryption import Keys
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import nightly, states, store
+from tests.core.engine.functions.samples import reading
 from tests.encryption.support import (
     NEW,
     OLD,
@@ -107,6 +108,16 @@ def test_the_other_commands_do_the_same_without_a_key(cli, encrypted):
         assert cli(line).status == 0
     assert cli("purge q.db --older-than 0 --compact").status == 0
     assert (states()["bad"], "done" in states()) == ("cancelled", False)
+
+
+def test_the_keys_of_a_dict_of_outputs_are_shown_only_with_the_payload(cli, encrypted):
+    read = reading(dict[str, object])
+    with closing(program(old)) as queue:
+        queue.register(read)
+        queue.enqueue(read.bind({SECRET: echo.bind("a").output}))
+
+    assert SECRET in cli("export q.db --key-file key --payload").out
+    assert SECRET not in cli("export q.db --key-file key").out
 
 
 @pytest.mark.parametrize("option", ["", "--key-file key"])

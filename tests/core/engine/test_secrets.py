@@ -163,11 +163,11 @@ async def test_what_a_driver_says_of_the_data(make_queue, storage, flaky, clock,
 
 
 REFUSED = [
-    lambda queue: queue.enqueue(Anything({"a": {TOKEN, 1}})),
+    lambda queue: queue.enqueue(Anything({"a": {TOKEN, 1j}})),
     lambda queue: queue.enqueue(Anything({TOKEN: 1j})),
     lambda queue: queue.enqueue(Anything([TOKEN, object()])),
     lambda queue: queue.enqueue(Anything(TOKEN + "\ud800")),
-    lambda queue: queue.enqueue(Anything({(TOKEN,): 1})),
+    lambda queue: queue.enqueue(Anything({(TOKEN,): 1j})),
     lambda queue: queue.enqueue(Login(token=5, n=TOKEN)),
     lambda queue: queue.enqueue(Work(), group=TOKEN + "\0"),
     lambda queue: queue.enqueue(Work(), deduplication_key=TOKEN * 100),
@@ -265,7 +265,7 @@ async def _return_token(task, context):
 
 
 @memory_only
-@pytest.mark.parametrize("value", [{TOKEN}, object(), {"a": 1j}, {1: TOKEN}])
+@pytest.mark.parametrize("value", [{TOKEN, 1j}, object(), {"a": 1j}, {1j: TOKEN}])
 async def test_a_result_that_cannot_be_stored(queue, heard, value):
     """S1.8, S5.1: the task fails with a message that names the type, not the value."""
     task = await run(queue, returning(value))

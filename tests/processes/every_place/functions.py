@@ -77,7 +77,7 @@ def misplaced() -> Leaf:
 
 
 @task
-def marking(file: str) -> Leaf:
+def marking(file: str) -> Leaf | None:
     with closing(sqlite3.connect(file, timeout=60)) as connection, connection:
         SqliteEffects(connection).done(TaskContext.current())
     return leaf.bind(1).output

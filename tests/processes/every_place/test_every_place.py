@@ -26,7 +26,6 @@ def test_the_context_describes_the_attempt(place):
     [
         ("tuple", ["2030-01-02", "YQ=="]),
         ("instance", {"name": "a", "arguments": []}),
-        ("unpicklable", {"one": 1}),
     ],
 )
 def test_a_result_comes_back_as_json(place, what, result):
@@ -34,7 +33,7 @@ def test_a_result_comes_back_as_json(place, what, result):
     assert_task(place.run(cases.give, what), "completed", result=result)
 
 
-@pytest.mark.parametrize("what", ["object", "lock"])
+@pytest.mark.parametrize("what", ["object", "lock", "unpicklable"])
 def test_a_result_that_is_not_json_fails_once(place, what):
     """S5.1, S16.9."""
     task = place.run(cases.give, what, retry_policy=tries(3))

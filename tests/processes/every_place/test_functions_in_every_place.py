@@ -123,13 +123,12 @@ def test_a_traceback_has_only_the_frames_of_the_application(place, run):
     assert lines[-2:] == ['    raise ValueError("bad line")', "ValueError: bad line"]
 
 
-def test_the_result_of_a_marker_is_checked(place, run, caplog):
+def test_the_result_of_a_marker_is_checked(place, run):
     """S22.4."""
     wrong, omitted = (run(functions.marking_with.bind(place.file, result)) for result in ("17", None))
 
     assert_task(wrong, "failed", error_type="PayloadError")
-    assert_task(omitted, "completed", result=1)
-    assert "marker of 'marking_with' has no result, but the function returns int" in caplog.text
+    assert_task(omitted, "failed", error_type="PayloadError")
 
 
 @only_in("thread", "process", "dask")

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections import defaultdict
 from datetime import timedelta
 from pathlib import Path
 
@@ -99,7 +98,7 @@ def fail(task, context):
 
 
 def unpicklable(task, context):
-    return threading.Lock() if task.text else defaultdict(lambda: 1, one=1)
+    return threading.Lock()
 
 
 def change_directory(task, context):

@@ -128,7 +128,7 @@ async def test_the_converter_of_the_queue_serves_task_and_result(make_queue):
     async with make_queue(converter=converter) as queue:
         queue.register(Complex, square, run_in="process")
 
-        assert await queue.result(await queue.enqueue(Complex(2j))) == [-4, 0]
+        assert await queue.result(await queue.enqueue(Complex(2j))) == -4 + 0j
 
 
 @pytest.mark.parametrize(
@@ -247,10 +247,9 @@ async def test_what_fails_in_a_process_is_named(queue):
         assert (failure.error_type, text in failure.error) == (kind, True), failure.error
 
 
-async def test_a_result_that_cannot_be_pickled_is_judged_as_json(queue):
+async def test_a_result_that_cannot_be_pickled_fails_its_task_at_once(queue):
     """S21.1."""
-    assert (await ended(queue, "unpicklable")).result == {"one": 1}
-    task = await ended(queue, "unpicklable", "lock", retry_policy=tries(3))
+    task = await ended(queue, "unpicklable", retry_policy=tries(3))
     assert (task.attempts, reason_of(task)) == (1, DeadReason.PAYLOAD)
     assert "UnpicklableResult" in task.last_failure.error
 

@@ -1,8 +1,6 @@
 """Payloads, results and names: what comes back equal, what is refused, and their limits (S1.6, S2.2, S5.1)."""
 
-from collections import OrderedDict
 from dataclasses import make_dataclass
-from decimal import Decimal
 from enum import Enum
 from unittest.mock import AsyncMock
 
@@ -10,7 +8,6 @@ import attrs
 import pytest
 
 from durable_queue import HandOffError, PayloadError, TaskNotFoundError, TaskStatus
-from durable_queue.testing import FAKE_START
 from tests.core.engine.common import assert_task, memory_only, run, run_all, sqlite_only, tries
 from tests.core.engine.handlers import echo, returning, succeed
 from tests.helpers.support import Anything, Work, assert_untouched
@@ -19,10 +16,8 @@ from tests.sqlite.support import execute
 CYCLIC = []
 CYCLIC.append(CYCLIC)
 REFUSED = [
-    *(Decimal("1.5"), "\ud800", b"bytes", FAKE_START.replace(tzinfo=None)),
-    *({"\ud800": 1}, {1: "a"}, {1: "a", "1": "b"}, {None: 1}, (1, 2), {1, 2}, CYCLIC),
-    *(Enum("Colour", "RED")["RED"], type("Text", (str,), {})("x"), OrderedDict(a=1)),
-    *(Work(1), make_dataclass("Point", ["x"])(1), object(), lambda: None),
+    *("\ud800", {"\ud800": 1}, CYCLIC, object(), lambda: None),
+    *(Enum("Colour", "RED")["RED"], type("Text", (str,), {})("x"), make_dataclass("Point", ["x"])(1)),
 ]
 
 
@@ -34,11 +29,10 @@ REFUSED = [
         pytest.param(10**5000, "$.value", id="10**5000"),
         ({"a": [1, {"b": 1j}]}, "$.value.a[1].b"),
         (["fine", "\udfff"], "$.value[1]"),
-        ({"d": FAKE_START}, "$.value.d"),
     ],
 )
 async def test_a_value_that_would_change_is_refused(queue, value, path):
-    """S2.2: what is not JSON, or would not come back equal, is refused with its path, and nothing is stored."""
+    """S2.2: what has no stored form, or would not come back equal, is refused with its path, and nothing is stored."""
     queue.register(Anything, succeed)
     queue.register(Work, succeed)
     with pytest.raises(PayloadError) as caught:

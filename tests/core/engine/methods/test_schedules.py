@@ -181,7 +181,7 @@ async def test_a_clock_that_is_set_back_repeats_no_time(queue, clock, notes, hou
         (("job", Work), {"every": HOUR}, UnknownTaskTypeError, "Work is a class; enqueue an instance"),
         (("job", Other()), {"every": HOUR}, UnknownTaskTypeError, "Other is not registered"),
         (("job", lambda at: Other()), {"every": HOUR}, UnknownTaskTypeError, "Other is not registered"),
-        (("job", lambda at: Anything({1})), {"every": HOUR}, PayloadError, "set"),
+        (("job", lambda at: Anything(1j)), {"every": HOUR}, PayloadError, "complex"),
         (("job", succeed), {"every": HOUR}, TypeError, "must be a plain function"),
     ],
 )

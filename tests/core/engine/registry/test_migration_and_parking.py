@@ -365,9 +365,9 @@ FAILED = "the payload of type 'mail' could not be migrated from version 1 to 2"
     [
         (broken, f"$: {FAILED}: KeyError"),
         (lambda payload, version: None, f"$: {FAILED}: migrate returned NoneType instead of a dict"),
-        (lambda payload, version: {"to": object()}, f"$.to: {FAILED}: a value of type object is not JSON"),
+        (lambda payload, version: {"to": object()}, "$.to: must be of type str, not object"),
     ],
-    ids=["raises", "returns None", "returns no JSON"],
+    ids=["raises", "returns None", "returns another type"],
 )
 async def test_a_migration_that_fails_fails_the_task_at_once(queue, old, faulty, expected):
     """S16.6, S1.8: after one start, whatever its policy; type and versions are told, nothing of the payload."""
