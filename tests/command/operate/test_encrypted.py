@@ -10,6 +10,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from typing import TypedDict
 
 import pytest
 
@@ -110,11 +111,14 @@ def test_the_other_commands_do_the_same_without_a_key(cli, encrypted):
     assert (states()["bad"], "done" in states()) == ("cancelled", False)
 
 
-def test_the_keys_of_a_dict_of_outputs_are_shown_only_with_the_payload(cli, encrypted):
-    read = reading(dict[str, object])
+def test_the_keys_of_a_dict_are_shown_only_with_the_payload(cli, encrypted):
+    class Row(TypedDict):
+        name: str
+
+    read = reading(Row)
     with closing(program(old)) as queue:
         queue.register(read)
-        queue.enqueue(read.bind({SECRET: echo.bind("a").output}))
+        queue.enqueue(read.bind({"name": "a", SECRET: 1}))
 
     assert SECRET in cli("export q.db --key-file key --payload").out
     assert SECRET not in cli("export q.db --key-file key").out
