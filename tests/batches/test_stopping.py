@@ -34,8 +34,8 @@ async def test_a_claimed_item_is_left_out_until_its_call_begins(new_shop, flaky,
     """S35.7: the call waits for the cache's answer about another item."""
     shop = new_shop(3, cache_by=lambda numbers: numbers, queue={"storage": flaky})
     ids = await shop.add([0, 1, 2])
-    # The worker looks for hits first, and then each attempt asks.
-    gate = flaky.gate("get_entries", nth=4)
+    # The worker looks for hits first, under today's names and the earlier ones. Then each attempt asks.
+    gate = flaky.gate("get_entries", nth=5)
     await shop.queue.start()
     await gate.reached()
     assert await statuses(shop.queue, ids) == ["running"] * 3

@@ -7,10 +7,15 @@ the earlier release computes them again with this very Python.
 import importlib
 import json
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from durable_queue import MemoryQueueStorage
+from durable_queue._script import lists, marks
+from durable_queue.storage import CacheEntry
+from durable_queue.testing import FAKE_START
 from tests.earlier_releases.releases import COMMITS, output_of
 from tests.helpers.earlier_releases import packages_of
 from tests.helpers.platforms import IS_WINDOWS
@@ -26,7 +31,25 @@ def computed_by(release, module, function):
     return json.loads(output_of(program, packages_of(COMMITS[release]), PINNED))
 
 
-def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch):
+@pytest.fixture
+def earlier_marks(monkeypatch):
+    """Has `run` store the mark under which it looks for a run of the releases up to 0.9.0."""
+    earlier = partial(marks.identity_of, is_earlier=True)
+    for module in marks, lists:
+        monkeypatch.setattr(module, "identity_of", earlier)
+
+
+def test_runs_keep_their_marks(monkeypatch):
+    """S29.20: these are the marks of the releases after 0.9.0."""
+    monkeypatch.syspath_prepend(PINNED)
+
+    assert (
+        importlib.import_module("pinned_digests").stored_digests()["mark of the call"] == "f51b527116912ac9"
+    )
+    assert importlib.import_module("pinned_lists").stored_roots()["a default"][2] == "0b7ab2a0f61bee16"
+
+
+def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks):
     """S29.20."""
     monkeypatch.syspath_prepend(PINNED)
     file = PINNED / f"{PYTHON}.json"
@@ -41,7 +64,7 @@ def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch):
 
 
 @pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
-def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, python):
+def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, earlier_marks, python):
     """S29.20: only the digests of code may change with Python, because `cache="arguments"` needs all others."""
     monkeypatch.syspath_prepend(PINNED)
 
@@ -57,18 +80,21 @@ def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, python):
     assert without_code(found) == without_code(json.loads((PINNED / f"{python}.json").read_text()))
 
 
-def test_cache_by_has_the_entries_of_0_6_0(monkeypatch):
-    """S29.20."""
+def test_cache_by_takes_the_entries_of_0_6_0(monkeypatch):
+    """S29.20: a call that misses would add an entry."""
     monkeypatch.syspath_prepend(PINNED)
     expected = json.loads((PINNED / "cache_by.json").read_text())
 
-    found = importlib.import_module("pinned_values").stored_entries()
+    program, storage = importlib.import_module("pinned_values"), MemoryQueueStorage()
+    for name, results in expected.items():
+        storage._entries[name] = CacheEntry(name, json.dumps(results), FAKE_START)
+    monkeypatch.setattr(program, "MemoryQueueStorage", lambda: storage)
 
-    assert {name: found.get(name) for name in expected} == expected
+    assert program.stored_entries() == expected
 
 
 @pytest.mark.medium
-def test_lists_have_the_roots_of_0_7_0(monkeypatch):
+def test_lists_have_the_roots_of_0_7_0(monkeypatch, earlier_marks):
     """S29.20: with another digest or other ranks, `run` would refuse an unfinished list or swap its results."""
     monkeypatch.syspath_prepend(PINNED)
 

@@ -71,7 +71,7 @@ async def test_what_cannot_be_marked_is_refused(tmp_path, storage):
     async def work(task, context):
         attempt(context, storage.path, isolation_level=None)
         attempt(context, str(tmp_path / "other.db"))
-        attempt(context, storage.path, {1, 2})
+        attempt(context, storage.path, 1j)
 
     async with SqliteQueueStorage(tmp_path / "other.db"):
         task = await run(storage, work)

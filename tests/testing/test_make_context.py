@@ -83,7 +83,7 @@ def test_the_steps_of_a_plain_handler_run_in_its_thread():
     with make_context(steps={"done": None}) as context, ThreadPoolExecutor(2) as pool:
         assert list(pool.map(step, "ab", [int, str])) == [0, ""]
         assert step("done", pytest.fail) is None
-        assert step("outer", lambda: (step("inner", threading.get_ident),)) == [threading.get_ident()]
+        assert step("outer", lambda: (step("inner", threading.get_ident),)) == (threading.get_ident(),)
 
     assert context.steps.keys() == {"done", "a", "b", "inner", "outer"}
     assert set(threading.enumerate()) <= before

@@ -18,6 +18,11 @@ def measure() -> Size:
     return Size(4, 3)
 
 
+@task
+def measure_fields() -> dict[str, int]:
+    return {"width": 4, "height": 3}
+
+
 @task(cache=True)
 def label(fields: dict[str, int], size: Size | None, unit: str) -> str:
     return f"{list(fields)} {size} {unit}"
@@ -25,13 +30,12 @@ def label(fields: dict[str, int], size: Size | None, unit: str) -> str:
 
 @task
 def label_outputs(has_size: bool) -> str:
-    output = measure.bind().output
-    return label.bind(output, output if has_size else None, "cm").output
+    return label.bind(measure_fields.bind().output, measure.bind().output if has_size else None, "cm").output
 
 
 @memory_only
-async def test_only_a_dict_parameter_has_the_order_of_an_outputs_fields(make_queue):
-    queue = make_queue(tasks=[measure, label, label_outputs])
+async def test_an_output_and_its_value_are_one_call_and_the_order_of_a_dict_counts(make_queue):
+    queue = make_queue(tasks=[measure, measure_fields, label, label_outputs])
     await queue.start()
 
     async def is_hit(call):

@@ -87,23 +87,13 @@ def test_a_name_of_a_returned_file_gets_no_warning_in_an_entry_of_0_5_0(edited):
     assert edited(source, "f.bind('page.html')")[1:] == (0, [], [])
 
 
-def test_a_result_that_has_become_json_until_it_is_annotated(edited):
+def test_a_result_without_an_annotation_keeps_its_class(edited):
     source = ROW + function("[Row(1)]", options="cache='arguments'").replace(" -> object", "")
 
     first, hit = edited(source), edited(source)
 
-    assert hit[:2] == ([{"number": 1}], 0)
-    assert has_only(first, "-> list[script.Row]")
-    assert has_only(hit, "-> list[script.Row]")
+    assert (repr(hit.result), hit.calls, first.warnings + hit.warnings) == ("[Row(number=1)]", 0, [])
     assert edited(source.replace("f()", "f() -> list[Row]"))[1:] == (0, [], [])
-
-
-def test_a_path_that_0_5_0_has_stored_as_json(edited):
-    source = function("Path('out').touch() or Path('out')")
-    edited(source)
-    drop_notes(edited.storage)
-
-    assert has_only(edited(source), "annotate the function with -> Path")
 
 
 def test_a_result_that_was_json_already_gets_no_warning(edited):

@@ -38,8 +38,9 @@ def _entries_in(storage):
         if type(result) is str:
             yield "entry of the folders", name
         else:
-            # These only decide about warnings.
+            # These are no digests, and not every release stores them.
             result.pop("changed_texts", None)
+            result.pop("is_exact", None)
             yield f"entry of {json.loads(result.pop('result_text'))}", {"name": name, **result}
 
 

@@ -149,7 +149,7 @@ def test_a_step_that_catches_the_error_of_a_spoiled_step_is_not_stored():
         return "skipped"
 
     @task
-    async def publish() -> str:
+    async def publish() -> Path | str:
         return await TaskContext.current().step("all", convert_or_skip)
 
     with BlockingQueue(MemoryQueueStorage(), tasks=[publish]) as queue:
@@ -158,7 +158,7 @@ def test_a_step_that_catches_the_error_of_a_spoiled_step_is_not_stored():
         queue.stop()
         queue.start()
 
-        assert queue.result(task_id, timeout=DEADLINE) == "film"
+        assert queue.result(task_id, timeout=DEADLINE) == FILM
 
 
 def test_a_signal_counts_for_a_running_call_although_the_program_goes_on():
