@@ -39,16 +39,6 @@ def earlier_marks(monkeypatch):
         monkeypatch.setattr(module, "identity_of", earlier)
 
 
-def test_runs_keep_their_marks(monkeypatch):
-    """S29.20: these are the marks of the releases after 0.9.0."""
-    monkeypatch.syspath_prepend(PINNED)
-
-    assert (
-        importlib.import_module("pinned_digests").stored_digests()["mark of the call"] == "f51b527116912ac9"
-    )
-    assert importlib.import_module("pinned_lists").stored_roots()["a default"][2] == "0b7ab2a0f61bee16"
-
-
 def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks):
     """S29.20."""
     monkeypatch.syspath_prepend(PINNED)
@@ -101,6 +91,16 @@ def test_lists_have_the_roots_of_0_7_0(monkeypatch, earlier_marks):
     found = importlib.import_module("pinned_lists").stored_roots()
 
     assert found == json.loads((PINNED / "lists.json").read_text())
+
+
+def test_runs_keep_their_marks(monkeypatch):
+    """S29.20: these are the marks of the releases after 0.9.0."""
+    monkeypatch.syspath_prepend(PINNED)
+
+    assert (
+        importlib.import_module("pinned_digests").stored_digests()["mark of the call"] == "f51b527116912ac9"
+    )
+    assert importlib.import_module("pinned_lists").stored_roots()["a default"][2] == "0b7ab2a0f61bee16"
 
 
 def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):
