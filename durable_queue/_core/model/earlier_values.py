@@ -9,6 +9,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 
+from durable_queue._core.errors import PayloadError
 from durable_queue._core.model.facts import (
     AS_IS,
     CLASS,
@@ -44,7 +45,10 @@ def earlier_form(text: str | None, facts: str | None) -> tuple[JsonText | None, 
     if has_fact(tree, EXACT):
         plain = json_text.unlimited_text(json_text.without_tags(data))
         text = in_utc(plain)
-    return JsonText(text), facts_text(_earlier_facts(data, without_facts(tree, EXACT, AS_IS, CONVERTED)))
+    try:
+        return JsonText(text), facts_text(_earlier_facts(data, without_facts(tree, EXACT, AS_IS, CONVERTED)))
+    except RecursionError:
+        raise PayloadError("nested too deeply to decode here") from None
 
 
 def _earlier_facts(data: Any, facts: Facts) -> Facts:

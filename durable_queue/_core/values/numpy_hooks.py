@@ -1,6 +1,7 @@
 """Strict cattrs hooks for the arrays and the scalars of numpy. They use numpy only if the application has loaded it."""
 
 import base64
+import math
 import re
 import sys
 from functools import partial
@@ -47,7 +48,17 @@ def _measure_array(value: Any) -> int:
 
 def _scalar(kind: Any, _: Any) -> Read:
     plain = type(kind(0).item())
-    return lambda value, _: kind(value) if type(value) is plain else as_built(value, kind, kind.__name__)
+    # numpy refuses an int that is too large, but makes such a float an infinity.
+    largest = float(sys.modules["numpy"].finfo(kind).max) if plain is float else math.inf
+
+    def read(value: Any, _: Any) -> Any:
+        if type(value) is not plain:
+            return as_built(value, kind, kind.__name__)
+        if largest < abs(value) < math.inf:
+            raise Refusal(f"is out of the range of {kind.__name__}")
+        return kind(value)
+
+    return read
 
 
 def _scalar_writer(kind: Any, _: Any) -> Write:

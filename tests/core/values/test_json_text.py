@@ -8,6 +8,7 @@ from decimal import Decimal
 import pytest
 
 from durable_queue import DurableQueue, MemoryQueueStorage, PayloadError, StoredTask, task
+from durable_queue._core.model.earlier_values import earlier_form
 from durable_queue._core.util import json_text
 from durable_queue._core.util.tags import Tag
 from durable_queue._core.values.codec import decode_result
@@ -247,3 +248,14 @@ def test_a_damaged_tag_is_refused_without_its_content(text, message):
 
     assert str(error).startswith(message)
     assert SECRET not in str(error)
+
+
+def test_a_damaged_text_that_is_too_deep_for_a_recursion_is_refused():
+    text = "[" * 2000 + '{"$float": "NaN"}' + "]" * 2000
+
+    for read in (
+        json_text.marked,
+        lambda text: json_text.without_tags(json_text.decode(text)),
+        lambda text: earlier_form(text, '{"asIs":[]}'),
+    ):
+        assert refusal(read, text).reason == "nested too deeply to decode here"

@@ -136,3 +136,7 @@ def test_the_outlines_of_calls_with_arrays_can_be_compared():
 
     assert of(GRID) == of(GRID.copy())
     assert of(GRID) != of(GRID.astype("f4"))
+
+
+def test_a_stored_float_that_is_too_large_for_its_type_is_refused():
+    assert undecodable(task_with(np.float32), '{"field":1e+308}') == "$.field: is out of the range of float32"

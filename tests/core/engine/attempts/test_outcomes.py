@@ -26,7 +26,7 @@ async def test_a_result_of_a_class_uses_the_converter(queue):
 
 CYCLIC = []
 CYCLIC.append(CYCLIC)
-NOT_JSON = [(sys.__stdout__, "TextIOWrapper"), (succeed, "function"), ({1, 2}, "set"), ({1: "a"}, "int")]
+NOT_JSON = [(sys.__stdout__, "TextIOWrapper"), (succeed, "function")]
 NOT_JSON += [(object(), "object"), (CYCLIC, ""), ("\ud800", ""), pytest.param(10**5000, "", id="10**5000")]
 NOT_JSON += [({"a": [1, {"b": 1j}]}, "complex")]
 

@@ -47,7 +47,7 @@ class Order:
 
 
 @atomic_only
-async def test_each_kind_of_function_is_called_once_and_gives_json(queue, storage):
+async def test_each_kind_of_function_is_called_once_and_gives_its_value(queue, storage):
     """S20.1: the first attempt sees what the second does; a step that raised is called again."""
     calls, seen = [], []
 
@@ -69,7 +69,7 @@ async def test_each_kind_of_function_is_called_once_and_gives_json(queue, storag
         return await context.step("d", lambda: 1 / plain("d", context.attempt - 1))
 
     task = await outcome(queue, handler, retry_policy=tries(2))
-    assert (task.result, "".join(calls), seen) == (1, "abcdd", [[["2030-01-02", 1], None, 0]] * 2)
+    assert (task.result, "".join(calls), seen) == (1, "abcdd", [[(date(2030, 1, 2), 1), None, 0]] * 2)
     assert await storage.get_step_names(task) == []
 
 
