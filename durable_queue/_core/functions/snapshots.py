@@ -6,6 +6,7 @@ from copy import copy, deepcopy
 from typing import Any
 
 from durable_queue._core.util.json_text import SCALARS
+from durable_queue._core.util.placeholders import Placeholder
 lazy from durable_queue._core.values.annotations import has_fields
 lazy from durable_queue._core.values.round_trip import Comparison
 
@@ -20,7 +21,27 @@ def snapshot(value: Any) -> Any:
         return value
     if kind in (list, dict) and SCALARS.issuperset(map(type, value if kind is list else value.values())):
         return value.copy()
+    # The comparison would load attrs and cattrs, which a pool process mostly does without.
+    with suppress(Exception):
+        if _is_plain(value):
+            return deepcopy(value)
     return _first_whole_copy(value, deepcopy, lambda _: _by_parts(value, {}))
+
+
+def _is_plain(value: Any) -> bool:
+    """Whether a value has only standard containers, scalars, paths and outputs."""
+    left, seen = [value], set()
+    while left:
+        kind = type(part := left.pop())
+        if kind in (list, tuple, set, dict):
+            if id(part) not in seen:
+                seen.add(id(part))
+                left += [*part, *part.values()] if kind is dict else part
+        elif not (
+            kind in SCALARS or isinstance(part, Placeholder) or (kind.__module__, kind.__name__) in _PATHS
+        ):
+            return False
+    return True
 
 
 def _first_whole_copy(value: Any, *ways: Callable[[Any], Any]) -> Any:
