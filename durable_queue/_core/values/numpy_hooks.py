@@ -5,6 +5,7 @@ import math
 import re
 import sys
 from functools import partial
+from itertools import takewhile
 from typing import Any
 
 from durable_queue._core.util import json_text
@@ -16,6 +17,9 @@ _DTYPE = r"[<>|]([biumMSU]\d+(\[\w+\])?|f[248]|c8|c16)"
 """The dtypes whose bytes say all: numbers, times, and texts of a fixed length. An object is an address, and a long
 double has padding."""
 
+_MOST_EMPTY_ROWS = 100_000
+"""No size limit bounds these, and each is checked against an annotation such as ``Collection[Iterable[int]]``."""
+
 
 def _read_array(value: Any, kind: Any) -> Any:
     if type(value) is not dict:
@@ -23,8 +27,11 @@ def _read_array(value: Any, kind: Any) -> Any:
     if not re.fullmatch(_DTYPE, value["dtype"]):
         raise Refusal("has a dtype that cannot be read")
     flat = sys.modules["numpy"].frombuffer(base64.b64decode(value["bytes"], validate=True), value["dtype"])
+    array = flat.reshape(value["shape"])
+    if not array.size and math.prod(takewhile(bool, array.shape)) > _MOST_EMPTY_ROWS:
+        raise Refusal(f"is an empty array with more than {_MOST_EMPTY_ROWS} rows")
     # A copy, because an array over bytes is read-only.
-    return flat.reshape(value["shape"]).copy()
+    return array.copy()
 
 
 def _write_array(value: Any) -> Any:

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from collections.abc import Collection, Iterable
 from typing import Any
 
 import numpy as np
@@ -140,3 +141,9 @@ def test_the_outlines_of_calls_with_arrays_can_be_compared():
 
 def test_a_stored_float_that_is_too_large_for_its_type_is_refused():
     assert undecodable(task_with(np.float32), '{"field":1e+308}') == "$.field: is out of the range of float32"
+
+
+def test_an_empty_array_with_endless_rows_is_refused():
+    text = '{"field":{"$py.numpy:ndarray": {"dtype":"<f8","shape":[1000000000000,0],"bytes":""}}}'
+
+    assert "is an empty array with more than" in undecodable(task_with(Collection[Iterable[int]]), text)
