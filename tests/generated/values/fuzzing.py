@@ -246,6 +246,9 @@ class Fuzzer:
         """Note and prevent each effect of a read, apart from opening the file of a time zone."""
         if self._effects is not None and event.startswith(_EFFECTS):
             target = arguments[0] if arguments and isinstance(arguments[0], str) else ""
+            if (event, target) == ("import", "numpy"):
+                # The one import that a tag may cause (S22.13). The read goes on as if numpy were not installed.
+                raise ModuleNotFoundError(target)
             if not ("zoneinfo" in target and ".." not in target):
                 self._effects.append(f"causes {event} {target}")
                 raise PermissionError(event)
