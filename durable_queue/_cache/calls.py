@@ -88,8 +88,8 @@ class IdentifiedCall(NamedTuple):
 def _name_by_value(task_type: TaskType, version: int, value: str, classes: Iterable[type]) -> str:
     """Return the name for a value of `cache_by`.
 
-    It is none that release 0.9.0 has used. There the same value may have stood for another call, as with the date of a
-    datetime that had been turned into UTC.
+    The name differs from the one in release 0.9.0, where the same value may have stood for another call. For example,
+    `cache_by` took the date of a datetime after that datetime had been turned into UTC.
     """
     # An int for `float` stays an int, also in the field of an object.
     data = json.loads(value, parse_float=lambda text: int(one) if (one := float(text)).is_integer() else one)

@@ -83,9 +83,10 @@ class FunctionCodec:
             raise TypeError(f"{part} of {_name_of(function)}: {error}; {advice}") from error
         return hint
 
-    def as_annotated(self, name: str, kind: Any) -> Any:
-        """Return the annotation that gives an argument, or with "return" the result, this type; for a message."""
-        return list[kind] if name in self._lists else kind
+    def return_annotation(self) -> Any:
+        """Return the type of the result as the function declares it, for a message. A batched one declares a list."""
+        kind = self.returns
+        return list[kind] if "return" in self._lists else kind  # type: ignore[valid-type]
 
     def type_of(self, name: str) -> Any:
         """Return the type of an argument: a tuple for ``*args``, and a dict for ``**kwargs``.
