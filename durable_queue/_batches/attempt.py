@@ -10,6 +10,7 @@ from typing import Any, cast
 from durable_queue._batches.pools import Merging
 from durable_queue._batches.shared_call import SharedCall
 from durable_queue._core.engine.attempts.attempt import Attempt, Owner
+from durable_queue._core.engine.attempts.cache_seam import CachedAttempt
 from durable_queue._core.engine.attempts.errors import failed_outcome
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.attempts.returns import last_unused
@@ -104,6 +105,10 @@ class BatchedAttempt(Attempt):
 
     def _has_own_thread(self, task_type: TaskType) -> bool:  # noqa: ARG002 - of the base class
         return False
+
+    def _cached_of_call(self) -> list[CachedAttempt | None]:
+        assert self._call is not None
+        return [member.cached for member in self._call.positions]
 
     async def _call_handler(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Any:  # noqa: ARG002 - it takes one item
         """Wait for a call, lead it if that falls to this attempt, and return the result of the own item."""

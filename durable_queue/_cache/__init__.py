@@ -2,8 +2,9 @@
 
 Begin with `cache`, which looks a call up and stores its result. `seam` and `attempt` are what the engine sees.
 
-- What a result depends on: `states` decides whether it fits a call. `code` takes the digest of a function, and `files`
-  and `watch` deal with files. `entries` has the stored form, and `earlier_releases` that of 0.4.0.
+- What a result depends on: `states` decides whether it fits a call. `code` takes the digest of a function, and `reads`
+  records what a call does. `watch` chooses the files of a result, and `files` and `listings` compare them. `entries`
+  has the stored form, and `earlier_releases` deals with older ones.
 - Who asks: `ready_hits` for the worker, `known_results` for `run_each`, `foresight` for `run` and `plan`. All of them
   go through `lookups`.
 - `by_value` serves the functions with `cache_by`, and `equal_calls` lets equal calls take turns.

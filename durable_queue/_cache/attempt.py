@@ -5,7 +5,7 @@ cache. It gives the turn back once the storage has all that this call will put i
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from durable_queue._cache.by_value import add_entry
@@ -13,6 +13,7 @@ from durable_queue._cache.cache import Cache, Miss
 from durable_queue._cache.calls import IdentifiedCall, identify
 from durable_queue._cache.entries import results_in, text_of
 from durable_queue._cache.equal_calls import AnyCall
+from durable_queue._cache.reads.events import unobserved
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.handlers.backend import HandlerReturn
 from durable_queue._core.engine.notices import cache_skips_effect
@@ -22,7 +23,6 @@ from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import Results
 from durable_queue._core.rules.outcomes import Completed, Outcome, Requeued
 from durable_queue._core.rules.transaction import Transaction
-from durable_queue._core.util.held_paths import paths_in
 
 OnWait = Callable[[], None]
 
@@ -41,7 +41,7 @@ class CachedAttempt:
     """
 
     miss: Miss | None = None
-    has_waited = False
+    has_waited = _is_observer = False
 
     # The call whose turn it has, and the event that it waits on until it has that turn.
     _call: AnyCall | None = None
@@ -134,16 +134,25 @@ class CachedAttempt:
 
     async def look_before(self) -> None:
         """Look at the files of a call whose function does not get a thread of ours, in which that could be done."""
-        if (miss := self.miss) is not None:
-            await self._cache.lookups.in_thread(miss.watch.look_before, if_=miss.watch.has_files)
+        if (miss := self.miss) is not None and miss.watch.has_files:
+            await self._cache.lookups.in_thread(miss.watch.look_before, if_=miss.watch.has_paths)
+
+    def observe(self, sharing: Sequence[object]) -> None:
+        """Record what this context does from now on, also for the other attempts that share the call."""
+        attempts = (one for one in sharing if isinstance(one, CachedAttempt))
+        if misses := [one.miss for one in attempts if one.miss is not None]:
+            self._is_observer = True
+            self._cache.observe(misses)
 
     def call_watched(self, call: Callable[[], Any], is_result: Callable[[Any], bool]) -> Any:
         """Call the function in this thread, and look at its files before and after."""
         assert self.miss is not None
-        self.miss.watch.look_before()
+        if self.miss.watch.has_files:
+            with unobserved():
+                self.miss.watch.look_before()
         value = call()
         if is_result(value):
-            self.miss.watch.look_after(paths_in(value))
+            self.miss.look_after(value)
         return value
 
     async def remember(self, returned: HandlerReturn, outcome: Outcome) -> None:
@@ -174,6 +183,8 @@ class CachedAttempt:
 
     def end(self, outcome: Outcome | None) -> None:
         """Give the turn back now, unless the write of this outcome has an entry."""
+        if self.miss is not None and self._is_observer:
+            self.miss.end_observation()
         if not (isinstance(outcome, Completed) and (outcome.entry or self._entry_name)):
             self.give_turn_back()
 

@@ -2,9 +2,10 @@
 
 import json
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
+from itertools import combinations
 from typing import NamedTuple
 
 from durable_queue._cache.entries import Result, entry_name
@@ -39,6 +40,9 @@ lazy from durable_queue._core.engine.registry.earlier_calls import (
 
 BY_VALUE = "cache_by"
 """Stands where the other entries have their arguments and the digest of their code."""
+
+_MOST_DEFAULTS = 4
+"""For how many defaults `forget` tries each spelling that an entry of 0.9.0 may have."""
 
 
 class IdentifiedCall(NamedTuple):
@@ -143,7 +147,8 @@ class CachedCall:
     Attributes:
         arguments: the decoded ones.
         outputs: the results that are filled into those.
-        identity: the function and the arguments, in their stored form.
+        spelled_defaults: the arguments that are equal to their defaults, and so count as left out.
+        identity: the function and the other arguments, in their stored form.
         folder: the working directory; None if no argument is a relative path.
         name: that of its entry.
         paths: those among its arguments.
@@ -163,15 +168,22 @@ class CachedCall:
         folder: str | None,
         state: State,
         paths: Sequence[str],
+        spelled_defaults: Collection[str],
     ) -> None:
         self.task, self.task_type, self.state, self.paths = task, task_type, state, paths
         self.arguments, self.outputs, self.folder = arguments, outputs, folder
-        self.identity = _identity_of(task, task_type, arguments, outputs)
+        self.spelled_defaults = spelled_defaults
+        self.identity = _identity_of(task, task_type, arguments, outputs, spelled_defaults)
         self.name = self.name_in(folder)
         self.results: Sequence[Result] = ()
         self.stored_at: datetime | None = None
         self.has_missed = False
         self.error: str | None = None
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether its function reads what cannot be compared, and the user has not taken that over with `version`."""
+        return bool(self.state.uncompared) and not self.task_type.has_explicit_version
 
     def name_in(self, folder: str | None) -> str:
         """Return the name that its entry has in a working directory."""
@@ -181,7 +193,8 @@ class CachedCall:
 class CachedFunctions:
     """Takes the code and the globals of each function once, when the turn of its first call comes.
 
-    That is after a parent has set a global for its children, and before the function can change one itself.
+    That is after a parent has set a global for its children, and before the function can change one itself. They
+    are taken again only after the program has changed a setting.
     """
 
     def __init__(self) -> None:
@@ -194,6 +207,13 @@ class CachedFunctions:
         """Whether the code and the globals of this function have been taken."""
         return task_type in self._codes
 
+    def drop(self, state: State) -> None:
+        """Have the code and the globals of a state taken again, and those of all states that share some of them."""
+        self._codes = {source: code for source, code in self._codes.items() if code not in state.codes}
+        for key, other in list(self._states.items()):
+            if any(code in state.codes for code in other.codes):
+                self._states.pop(key).is_dropped = True
+
     def call_of(
         self,
         task: StoredTask,
@@ -201,10 +221,17 @@ class CachedFunctions:
         arguments: object,
         results: Results | None,
         working_directory: Callable[[], str] = os.getcwd,
+        *,
+        as_spelled: bool = False,
     ) -> CachedCall:
-        """Return the call of a task, given its decoded arguments and the results that are filled into those."""
+        """Return the call of a task, given its decoded arguments and the results that are filled into those.
+
+        With `as_spelled`, an argument counts even if it is equal to its default, as it did up to release 0.9.0.
+        """
         given, function = vars(arguments), self._code_of(task_type)
-        left_out = {name: value for name, value in self._defaults[task_type].items() if name not in given}
+        defaults = self._defaults[task_type]
+        spelled = () if as_spelled or not defaults else _spelled_defaults(task, task_type, given, defaults)
+        left_out = {name: value for name, value in defaults.items() if name not in given or name in spelled}
         values = [*given.values(), *left_out.values()]
         paths: Sequence[str] = ()
         classes: tuple[type, ...] = ()
@@ -230,17 +257,23 @@ class CachedFunctions:
             folder=_folder_for(paths, working_directory),
             state=self._states[key],
             paths=paths,
+            spelled_defaults=spelled,
         )
 
-    def call_in_0_9_0(self, call: CachedCall) -> CachedCall | None:
-        """Return a call with the arguments that release 0.9.0 gave it; None unless its entry had another name."""
+    def twins_of(self, call: CachedCall) -> list[CachedCall]:
+        """Return the same call in the forms under whose names an earlier release may have stored it."""
+        task, task_type, twins = call.task, call.task_type, []
+        spelled = call
+        if call.spelled_defaults:
+            spelled = self.call_of(task, task_type, call.arguments, call.outputs, as_spelled=True)
+            twins.append(spelled)
         with suppress(PayloadError):
-            if not _may_differ_in_0_9_0(call.task) or was_refused(call.task, call.task_type):
-                return None
-            if earlier_payload(call.task, call.task_type, call.outputs) != call.identity[-1]:
-                record, results = _in_0_9_0(call.task, call.task_type, call.outputs)
-                return self.call_of(record, call.task_type, call.task_type.decode(record, results), results)
-        return None
+            may_differ = _may_differ_in_0_9_0(task) and not was_refused(task, task_type)
+            if may_differ and earlier_payload(task, task_type, call.outputs) != spelled.identity[-1]:
+                record, results = _in_0_9_0(task, task_type, call.outputs)
+                arguments = task_type.decode(record, results)
+                twins.append(self.call_of(record, task_type, arguments, results, as_spelled=True))
+        return twins
 
     def _code_of(self, source: TaskType | type) -> Code:
         if source not in self._codes:
@@ -249,6 +282,7 @@ class CachedFunctions:
                 self._codes[source] = Code(source.handler, self._defaults[source], self._blanks)
             else:
                 self._codes[source] = Code(source, {}, self._blanks)
+            self._codes[source].take_earlier_digests()
         return self._codes[source]
 
 
@@ -258,30 +292,79 @@ def entry_names(task: StoredTask, task_type: TaskType, results: Results | None =
     Raises:
         PayloadError: see `identify`.
     """
-    by_arguments = [_name_by_arguments(task, task_type, results)]
+    by_arguments = _names_by_arguments(task, task_type, results)
     if _may_differ_in_0_9_0(task):
         with suppress(PayloadError):
             record, taken = _in_0_9_0(task, task_type, results)
-            by_arguments.append(_name_by_arguments(record, task_type, taken))
+            by_arguments += _names_by_arguments(record, task_type, taken)
     if task_type.cache_by is None:
         return by_arguments
     call = identify(task, task_type, results)
     return [] if call is None else [call.name, *call.other_names(task_type), *by_arguments]
 
 
-def _name_by_arguments(task: StoredTask, task_type: TaskType, results: Results | None) -> str:
-    arguments = task_type.decode(task, results)
-    values = (_defaults_of(task_type) | vars(arguments)).values()
-    folder = _folder_for(paths_among(parts_of(list(values))), os.getcwd)
-    return entry_name(*_identity_of(task, task_type, arguments, results), folder)
+def _names_by_arguments(task: StoredTask, task_type: TaskType, results: Results | None) -> list[str]:
+    """Return the name of a call's entry, and those that it has had with its defaults spelled out."""
+    arguments, defaults = task_type.decode(task, results), _defaults_of(task_type)
+    given = vars(arguments)
+    folder = _folder_for(paths_among(parts_of(list((defaults | given).values()))), os.getcwd)
+    spelled = _spelled_defaults(task, task_type, given, defaults)
+    identities = [
+        _identity_of(task, task_type, arguments, results, one) for one in dict.fromkeys([spelled, ()])
+    ]
+    if task.payload_version == task_type.version:
+        others = {name: value for name, value in given.items() if name not in spelled}
+        free = [name for name in defaults if name not in others][:_MOST_DEFAULTS]
+        for names in (names for count in range(len(free)) for names in combinations(free, count + 1)):
+            # A default may be any object.
+            with suppress(PayloadError):
+                payload = _written(task, task_type, others | {name: defaults[name] for name in names})
+                identities.append((task.type, None, payload))
+    return [entry_name(*identity, folder) for identity in dict.fromkeys(identities)]
+
+
+def _spelled_defaults(
+    task: StoredTask, task_type: TaskType, given: Mapping[str, object], defaults: Mapping[str, object]
+) -> tuple[str, ...]:
+    if task.payload_version != task_type.version:
+        return ()
+    return tuple(
+        name for name, default in defaults.items() if name in given and _is_same(given[name], default)
+    )
+
+
+def _is_same(value: object, default: object) -> bool:
+    # 1 equals True, and a dict equals one in another order. An array gives no plain answer.
+    with suppress(ValueError):
+        return type(value) is type(default) and (value == default) is True and repr(value) == repr(default)
+    return False
 
 
 def _identity_of(
-    task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
+    task: StoredTask,
+    task_type: TaskType,
+    arguments: object,
+    results: Results | None,
+    without: Collection[str],
 ) -> tuple[object, ...]:
+    if without:
+        # Outputs may be too large to be written as one payload.
+        with suppress(PayloadError):
+            others = {name: value for name, value in vars(arguments).items() if name not in without}
+            return task.type, None, _written(task, task_type, others)
     # Without this, each `version` would keep an entry of its own.
     older_version = None if task.payload_version == task_type.version else task.payload_version
     return task.type, older_version, _payload_of(task, task_type, arguments, results)
+
+
+def _written(
+    task: StoredTask, task_type: TaskType, arguments: Mapping[str, object]
+) -> tuple[str, str | None]:
+    """Return what `_payload_of` does, for a call of the same function with other arguments."""
+    codec = task_type.for_form(task.call_form).codec
+    assert isinstance(codec, FunctionCodec)
+    text, facts = codec.write(arguments)
+    return text, facts_text(without_facts(facts, AS_IS, CONVERTED, EXACT))
 
 
 def _folder_for(paths: Sequence[str], working_directory: Callable[[], str]) -> str | None:

@@ -10,6 +10,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from durable_queue._cache.files import FileState
+from durable_queue._cache.listings import Listing
 from durable_queue._core.model.facts import CONVERTED, facts_from, facts_text
 from durable_queue._core.values.annotations import is_anything
 
@@ -21,6 +22,7 @@ MOST_CHARACTERS = 16 * 2**20
 
 _encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 _LISTS_OF_FILES = ("given_files", "returned_files", "global_files")
+_LISTS_OF_LISTINGS = ("given_listings", "global_listings")
 _NOTES = "notes:{"
 """Begins the last of the stored `changed_texts` if that is the JSON of the notes."""
 
@@ -31,7 +33,7 @@ def entry_name(*parts: object) -> str:
 
 
 class Notes(NamedTuple):
-    """What has shown only while a function ran, and what a hit has to warn of. The names of the fields are stored.
+    """What a release up to 0.9.0 has seen while a function ran, and could not compare. The names are stored.
 
     Attributes:
         has_file_name: whether a `str` among the arguments names a file; None if that has not been checked.
@@ -55,12 +57,16 @@ class Result(NamedTuple):
         code: digests of the other things that `digest` covers, by name. None if they are not known.
         result_text: see `StoredTask`.
         result_facts: see `StoredTask`.
-        given_files: the files among the arguments. A result of 0.4.0 has all its files here.
-        returned_files: the files in the result.
-        global_files: the files that the function reads from globals.
-        folder: the working directory, if one of these files has a relative path.
-        changed_paths: the paths in globals whose files have changed during the call, and so are not compared.
-        changed_texts: the strings in the code and in globals that name a file which has changed during the call.
+        given_files: the inputs whose names come from the arguments. A result of 0.4.0 has all its files here.
+        returned_files: the files in the result, and the other files that the call is meant to make.
+        global_files: the other inputs. They do not count with ``cache="arguments"``.
+        given_listings: the listings that count as `given_files` do.
+        global_listings: the other listings.
+        folder: the working directory, if a `Path` in the arguments, the result or the globals is relative.
+        process: the only process that may take the result, because it has kept an input from before an edit; or None.
+        is_observed: whether the reads of the call are known; False up to release 0.9.0.
+        changed_paths: up to 0.9.0, the paths in globals whose files have changed during the call.
+        changed_texts: up to 0.9.0, the strings in the code that name a file which has changed during the call.
         has_read_metadata: whether the function has read the metadata of its task.
         is_exact: whether its arguments and its value have kept their classes; False up to release 0.9.0.
         notes: see `Notes`. They are stored among `changed_texts`.
@@ -74,7 +80,11 @@ class Result(NamedTuple):
     given_files: Sequence[FileState] = ()
     returned_files: Sequence[FileState] = ()
     global_files: Sequence[FileState] = ()
+    given_listings: Sequence[Listing] = ()
+    global_listings: Sequence[Listing] = ()
     folder: str | None = None
+    process: str | None = None
+    is_observed: bool = False
     changed_paths: Sequence[str] = ()
     changed_texts: Sequence[str] = ()
     has_read_metadata: bool = False
@@ -82,9 +92,14 @@ class Result(NamedTuple):
     notes: Notes = _NO_NOTES
 
     @property
-    def own_files(self) -> list[FileState]:
-        """The files among the arguments and in the result."""
-        return [*self.given_files, *self.returned_files]
+    def own_files(self) -> list[FileState | Listing]:
+        """What it depends on through its arguments and its value."""
+        return [*self.given_files, *self.returned_files, *self.given_listings]
+
+    @property
+    def shared_files(self) -> list[FileState | Listing]:
+        """What it depends on through its code and its globals."""
+        return [*self.global_files, *self.global_listings]
 
     @property
     def has_form_of_0_4_0(self) -> bool:
@@ -155,7 +170,13 @@ def _result_of(fields: dict[str, Any]) -> Result:
     for name in _LISTS_OF_FILES:
         if name in fields:
             fields[name] = [FileState(*state) for state in fields[name]]
-            texts += (text for state in fields[name] for text in (state.path, state.resolved))
+            texts += (
+                text for one in fields[name] for text in (one.path, one.resolved, one.digest, one.stamp)
+            )
+    for name in _LISTS_OF_LISTINGS:
+        if name in fields:
+            fields[name] = [Listing(*listing) for listing in fields[name]]
+            texts += (text for listing in fields[name] for text in listing)
     notes = _NO_NOTES
     if (changed := fields.get("changed_texts")) and type(changed) is list and changed[-1].startswith(_NOTES):
         notes = _notes_in(changed.pop().removeprefix(_NOTES))

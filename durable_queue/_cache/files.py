@@ -1,109 +1,115 @@
-"""The files that a cached call depends on: how they are found in a value, and what is compared of each."""
+"""What is stored of a file that a result depends on, and how that is compared later.
 
+A file is compared by its contents. Its size, its times and its number only save the reading: while they are the same,
+so are the contents. That does not hold for a file that was changed a moment ago, because a further change within the
+same tick of the disk's clock keeps all of them. As in git, such a file is read again.
+
+The functions here may block as long as the disk does.
+"""
+
+# ruff: noqa: PTH100, PTH116, PTH123 - making a Path takes longer than the call
+
+import hashlib
 import os
+import re
 import stat
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterable
-from contextlib import suppress
-from itertools import islice
-from pathlib import Path
-from typing import NamedTuple
+from functools import lru_cache
+from typing import BinaryIO, NamedTuple
 
-from durable_queue._core.util.held_paths import members_of, parts_of
+from durable_queue._core.clock import SystemQueueClock
 
-_MOST_NAMES = 100
-_EXECUTABLE = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
-_WITH_LOCKS = (".db", ".db3", ".sqlite", ".sqlite3", ".duckdb", ".lock")
-"""These files count as binary without being opened. Closing a file releases all POSIX locks of the process on it."""
+MOST_BYTES = 128 * 2**20
+"""A larger file is compared by its size and time."""
+
+QUICK_BYTES = 256 * 2**10
+"""A file up to this size is read in less time than a write to the storage takes."""
+
+_WITH_LOCKS = (".db", ".db3", ".sqlite", ".sqlite3", ".duckdb", ".lock", "-wal", "-shm", "-journal", "-runs")
+"""These files are never opened, because closing a file releases all POSIX locks that the process has on it."""
+
+_never_closed: dict[tuple[int, int], BinaryIO] = {}
+"""The databases that have an unusual name, and so were opened."""
+
+_FILE_NAME = re.compile(r"([A-Za-z]:)?[^\n:]*[^\s./\\](\.\d?[A-Za-z]\w{0,7}|[/\\][\w-]+)")
+_LONGEST_NAME = 500
+
+_CLOCK = SystemQueueClock()
 
 
 class FileState(NamedTuple):
-    """What is compared of a file.
+    """What is compared of a file. The order of the fields is stored; releases up to 0.9.0 have the first four.
 
     Attributes:
-        path: as the function has got or returned it.
-        resolved: where that leads from the working directory, through any links.
+        path: as the function has spelled it.
+        resolved: where that leads from the working directory, through any links; empty if that does not count.
         size: None if nothing is there.
         modified: the modification time in nanoseconds; None if nothing is there.
+        digest: that of the contents; empty if the file is compared by its size and time.
+        stamp: the time of its last change of any kind, and its number; empty if that does not vouch for the contents.
     """
 
     path: str
     resolved: str
     size: int | None
     modified: int | None
+    digest: str = ""
+    stamp: str = ""
+
+    def as_unknown(self) -> FileState:
+        """Return a state that no file has, for a file whose contents at the time of the call are lost."""
+        return FileState(self.path, self.resolved, -1, None)
 
 
 class NoFileError(OSError):
-    """A path leads to a folder, a pipe or a device, whose size and time say nothing about its contents."""
-
-
-def possible_file_names_in(root: object) -> list[str]:
-    """Return some of the strings at any depth of a value that look like names of files."""
-    texts = (one for part in parts_of(root) for one in members_of(part) if isinstance(one, str))
-    return list(islice(filter(looks_like_file_name, texts), _MOST_NAMES))
+    """A path leads to a folder, a pipe or a device."""
 
 
 def looks_like_file_name(text: str) -> bool:
-    """Whether a string has a dot or a slash, as most names of files do."""
-    return "." in text or "/" in text or os.sep in text
+    """Whether a string has a suffix or a folder, and is no address and no prose."""
+    is_plausible = len(text) < _LONGEST_NAME and ("." in text or "/" in text or os.sep in text)
+    return is_plausible and _FILE_NAME.fullmatch(text) is not None
 
 
-def files_among(texts: Iterable[str]) -> dict[str, FileState]:
-    """Return the states of the regular files that some strings name."""
-    found = {}
-    for text in texts:
-        if os.path.isfile(text):  # noqa: PTH113 - a Path may raise for a text that is no name
-            with suppress(OSError, ValueError):
-                found[text] = _state_of(text)
-    return found
+def is_database(path: str) -> bool:
+    """Whether a path has the name of a database, or of a file that belongs to one."""
+    return path.lower().endswith(_WITH_LOCKS)
 
 
-def is_program(path: str) -> bool:
-    """Whether a regular file is executable, and begins with ``#!`` or is binary. On some drives all are executable."""
-    file = Path(path)
-    try:
-        if not file.stat().st_mode & _EXECUTABLE:
-            return False
-        if file.suffix.lower() in _WITH_LOCKS:
-            return True
-        with file.open("rb") as opened:
-            start = opened.read(1024)
-    except OSError:
-        # The function cannot read it either.
-        return True
-    return start.startswith(b"#!") or (b"\0" in start and not start.startswith((BOM_UTF16_LE, BOM_UTF16_BE)))
+def now_on_disk() -> int:
+    """Return the present moment in the unit of `FileState.modified`."""
+    return int(_CLOCK.now().timestamp() * 1e9)
 
 
-def names_another_file(texts: Iterable[str], paths: Iterable[str]) -> bool:
-    """Whether one of some strings names a file that none of the paths leads to. It may block as a disk does."""
-    with suppress(OSError, ValueError):
-        files = {os.path.realpath(text) for text in texts if os.path.isfile(text)}  # noqa: PTH113 - a Path may raise for a text that is no name
-        return bool(files and files.difference(map(os.path.realpath, paths)))
-    return False
-
-
-def states_of(paths: Iterable[str]) -> list[FileState]:
-    """Return the state of some files now. It may block as long as their disk does.
+def state_of(path: str, *, resolves: bool = True) -> FileState:
+    """Return the state of a file now, without its digest.
 
     Raises:
-        NoFileError: one is not a regular file.
-        OSError: one cannot be looked at.
-        ValueError: one is no possible path.
+        NoFileError: it is not a regular file.
+        OSError: it cannot be looked at.
+        ValueError: it is no possible path.
     """
-    return [_state_of(path) for path in paths]
+    if resolves and (found := _regular_file_without_links(path)) is not None:
+        resolved = os.path.abspath(path)
+    else:
+        resolved = os.path.realpath(path) if resolves else ""
+        try:
+            found = os.stat(path)
+        except FileNotFoundError, NotADirectoryError:
+            return FileState(path, resolved, None, None)
+        if not stat.S_ISREG(found.st_mode):
+            raise NoFileError
+    # Windows reports no time of the last change, so there an edit may keep the stamp.
+    has_stamp = os.name == "posix" or found.st_size > QUICK_BYTES
+    stamp = f"{found.st_ctime_ns} {found.st_ino}" if has_stamp else ""
+    return FileState(path, resolved, found.st_size, found.st_mtime_ns, stamp=stamp)
 
 
-def _state_of(path: str) -> FileState:
-    if (found := _regular_file_without_links(path)) is not None:
-        return FileState(path, os.path.abspath(path), found.st_size, found.st_mtime_ns)  # noqa: PTH100 - as text
-    resolved = os.path.realpath(path)
+def state_or_none(path: str, *, resolves: bool = True) -> FileState | None:
+    """Return what `state_of` does, or None where that raises."""
     try:
-        found = os.stat(path)  # noqa: PTH116 - making a Path takes longer than the call
-    except FileNotFoundError, NotADirectoryError:
-        return FileState(path, resolved, None, None)
-    if not stat.S_ISREG(found.st_mode):
-        raise NoFileError
-    return FileState(path, resolved, found.st_size, found.st_mtime_ns)
+        return state_of(path, resolves=resolves)
+    except OSError, ValueError:
+        return None
 
 
 def _regular_file_without_links(path: str) -> os.stat_result | None:
@@ -122,9 +128,86 @@ def _regular_file_without_links(path: str) -> os.stat_result | None:
     return found if stat.S_ISREG(found.st_mode) else None
 
 
-def are_unchanged(states: list[FileState]) -> bool:
-    """Whether some files are still in these states; False if that cannot be told."""
+def first_look(path: str, *, resolves: bool = True) -> FileState | None:
+    """Return the state of a file that a call is about to use, with a digest only if that cannot wait; or None."""
+    state = state_or_none(path, resolves=resolves)
+    if state is None or state.size is None or state.size > QUICK_BYTES or _is_settled(state):
+        return state
+    return with_digest(state)
+
+
+def with_digest(state: FileState) -> FileState:
+    """Return a state as it is stored. If the file has changed since that state was taken, no file fits the answer."""
+    if state.digest or state.size is None:
+        return state
+    if state.size > MOST_BYTES or is_database(state.path):
+        return state._replace(stamp="")
+    is_vouched_for = bool(state.stamp) and _is_settled(state)
     try:
-        return [_state_of(state.path) for state in states] == states
-    except OSError, ValueError:
+        digest = _known_digest(state) if is_vouched_for else _read_digest(state)
+    except OSError:
+        # The function cannot read it either.
+        digest = ""
+    if digest is None:
+        return state.as_unknown()
+    return state._replace(digest=digest, stamp=state.stamp if digest and is_vouched_for else "")
+
+
+def _is_settled(state: FileState) -> bool:
+    """Whether the disk's clock has moved on since the last change. Some disks count in steps of two seconds."""
+    modified, changed = state.modified or 0, int(state.stamp.partition(" ")[0] or 0)
+    step = 20_000_000 if changed % 10**9 or modified % 10**9 else 2 * 10**9
+    return now_on_disk() - max(modified, changed) > step
+
+
+def _read_digest(state: FileState) -> str | None:
+    """Return the digest of a file, which is empty for a database; None if the file has left this state."""
+    found = os.stat(state.path)
+    if (found.st_dev, found.st_ino) in _never_closed:
+        return ""
+    file = open(state.path, "rb")  # noqa: SIM115 - a database stays open
+    if file.peek().startswith(b"SQLite format 3\0") and os.name == "posix":
+        _never_closed[found.st_dev, found.st_ino] = file
+        return ""
+    with file:
+        is_small = found.st_size <= QUICK_BYTES
+        digest = hashlib.sha256(file.read()) if is_small else hashlib.file_digest(file, "sha256")
+        after = os.fstat(file.fileno())
+    return (
+        digest.hexdigest()[:32]
+        if (after.st_size, after.st_mtime_ns) == (state.size, state.modified)
+        else None
+    )
+
+
+_known_digest = lru_cache(maxsize=1024)(_read_digest)
+"""Many calls share a file, such as a prompt or a model."""
+
+
+def is_unchanged(state: FileState, *, with_time: bool = False) -> bool:
+    """Whether a file still has the contents of a state; False if that cannot be told.
+
+    Args:
+        state: without a digest, the size and the time stand for the contents.
+        with_time: whether the modification time has to be the same too.
+    """
+    now = state_or_none(state.path, resolves=bool(state.resolved))
+    if now is None or now.resolved != state.resolved or now.size != state.size:
         return False
+    if now.modified == state.modified:
+        if not state.digest or (state.stamp and now.stamp == state.stamp):
+            return True
+    elif with_time or not state.digest:
+        return False
+    return with_digest(now).digest == state.digest
+
+
+def restamped(state: FileState) -> FileState:
+    """Return the state of an unchanged file with its present stamp, so that no hit reads a large file again."""
+    if not state.digest or (state.size or 0) <= QUICK_BYTES:
+        return state
+    now = state_or_none(state.path, resolves=bool(state.resolved))
+    if now is None or (now.modified, now.stamp) == (state.modified, state.stamp):
+        return state
+    now = with_digest(now)
+    return now if now.stamp and now.digest == state.digest else state

@@ -64,12 +64,10 @@ async def compare(
     calls = list(filter(_has_own_entry, calls))
     verdicts = await lookups.threads.run(lambda: list(map(_result_or_reason, calls)))
     for call, verdict in zip(calls, verdicts, strict=True):
-        lookups.reports.looked_up(call)
         if isinstance(verdict, Reason):
             found.outdated[call.task.id] = verdict
         else:
             lookups.reports.used(call, verdict)
-            await lookups.check_file_names([(call, verdict)])
     return found
 
 
@@ -89,12 +87,18 @@ async def foresee(lookups: Lookups, task: StoredTask, results: Results | None) -
     if refusal_of(call) is not None:
         return Foreseen("the function cannot be cached")
     await lookups.read_entries([call])
-    lookups.reports.looked_up(call)
     [found] = await lookups.find([call]) if call.results else [None]
     if found is not None and (hit := lookups.outcome_of(call, found)):
         return Foreseen(hit=hit, entry=call.name)
+    if call.is_refused:
+        refusal = sentences.values_cannot_be_compared(task.type, call.state.uncompared)
+        return Foreseen(f"of an error that would fail the call: {refusal}")
     reason = await lookups.reason_for(call)
-    why = sentences.NO_RESULT if reason is None else sentences.why(reason)
+    why = (
+        sentences.NO_RESULT
+        if reason is None
+        else sentences.why(reason, shows_files=lookups.reports.shows_files)
+    )
     return Foreseen(why, entry=call.name)
 
 

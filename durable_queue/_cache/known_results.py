@@ -80,9 +80,8 @@ async def _add_known_results(
     """Add the hits among the calls of some drafts to `known`, and return whether all their work is done."""
     if calls:
         await lookups.read_entries(list(calls.values()))
-    for call in {call.state: call for call in calls.values()}.values():
-        lookups.reports.looked_up(call)
-        lookups.drift.of_settings(call)
+    if lookups.drop_outdated(calls.values()):
+        return False
     likely = [call for call in calls.values() if not call.has_missed]
     with_files = {call.task.id: call for call in likely if may_have_files(call)}
     results = await _latest_results(
@@ -107,6 +106,4 @@ async def _latest_results(
 ) -> dict[str, Result]:
     """Return by id the results that fit and already come first in their entries, up to the first miss."""
     found = zip(calls, await lookups.in_thread(partial(leading_results, calls), if_=has_files), strict=False)
-    hits = [(call, hit.result) for call, hit in found if hit and hit.result is call.results[0]]
-    await lookups.check_file_names(hits)
-    return {call.task.id: result for call, result in hits}
+    return {call.task.id: hit.result for call, hit in found if hit and hit.result is call.results[0]}

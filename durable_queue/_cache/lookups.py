@@ -3,19 +3,19 @@
 Every way of asking the cache goes through `Lookups`: an attempt, the search for many hits, and the checks of a script.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple, cast
 
 from durable_queue._cache import folders, names, sentences
 from durable_queue._cache.by_value import ByValue, why_unreadable
 from durable_queue._cache.calls import CachedCall, CachedFunctions
-from durable_queue._cache.drift import Drift
+from durable_queue._cache.drift import changed_settings
 from durable_queue._cache.earlier_releases import for_state, upgraded, with_files_by_role
 from durable_queue._cache.entries import Result, results_in, text_of
 from durable_queue._cache.equal_calls import Turns
-from durable_queue._cache.files import names_another_file, possible_file_names_in
+from durable_queue._cache.files import restamped
 from durable_queue._cache.reports import Reports
 from durable_queue._cache.states import Reason, State
 from durable_queue._core.engine.attempts.local import Services
@@ -58,11 +58,17 @@ class Lookups:
         self.by_value = ByValue(self.storage, self.registry, self.with_retries)
         self.functions = CachedFunctions()
         self.folders = folders.Folders()
-        self.reports = Reports(say)
-        self.drift = Drift(self.registry, services.drafter.hooks)
+        # The name of a file may be the user's data, which neither the log nor a queue with keys may show.
+        self.reports = Reports(say, shows_files=say is not None and services.encrypting.layer is None)
         self._faults = services.faults
         self._is_started = services.is_started
-        self._with_checked_hits: set[TaskType] = set()
+
+    def drop_outdated(self, calls: Iterable[CachedCall]) -> bool:
+        """Have the globals of some calls' functions taken again if one has changed, and return whether any has."""
+        outdated = list(filter(changed_settings, {call.state for call in calls}))
+        for state in outdated:
+            self.functions.drop(state)
+        return bool(outdated)
 
     async def read_entries(self, calls: Sequence[CachedCall]) -> None:
         """Give each call the results of its entry."""
@@ -72,24 +78,27 @@ class Lookups:
         entries = await self.storage.get_entries(wanted)
         if folders.ENTRY in wanted:
             self.folders.read(entries.get(folders.ENTRY))
-        earlier = {}
+        twins = {}
         for call in calls:
-            self._give_results(call, entries.get(call.name))
-            if call.name not in entries and (twin := self.functions.call_in_0_9_0(call)):
-                earlier[call] = twin
-        if earlier:
-            entries = await self.storage.get_entries({twin.name for twin in earlier.values()})
-            for call, twin in earlier.items():
-                self._give_results(call, entries.get(twin.name), twin.state)
+            self._give_results(call, entries.get(call.name), call)
+            if call.name not in entries and (found := self.functions.twins_of(call)):
+                twins[call] = found
+        if twins:
+            entries = await self.storage.get_entries(
+                {twin.name for found in twins.values() for twin in found}
+            )
+            for call, found in twins.items():
+                if twin := next((one for one in found if one.name in entries), None):
+                    self._give_results(call, entries[twin.name], twin)
 
-    def _give_results(
-        self, call: CachedCall, entry: CacheEntry | None, in_0_9_0: State | None = None
-    ) -> None:
+    def _give_results(self, call: CachedCall, entry: CacheEntry | None, twin: CachedCall) -> None:
+        """Give a call the results of an entry, which is stored under the name of `twin`."""
         results = results_in(entry.text) if entry else []
-        if in_0_9_0 is not None:
-            # A later result under that name is of a call with other classes or time zones.
-            results = [for_state(one, in_0_9_0, call.state) for one in results if not one.is_exact]
-        call.stored_at = entry.stored_at if entry and (results or in_0_9_0 is None) else None
+        if twin.task is not call.task:
+            # It has the arguments of 0.9.0. A later result under that name is of a call with other classes or zones.
+            results = [one for one in results if not one.is_exact]
+        results = [for_state(one, twin.state, call.state) for one in results]
+        call.stored_at = entry.stored_at if entry and (results or twin is call) else None
         call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
         call.has_missed = not any(map(call.state.accepts, call.results)) or refusal_of(call) is not None
 
@@ -104,19 +113,6 @@ class Lookups:
         """Return the result that each call takes, up to the first call that takes none."""
         return await self.in_thread(partial(leading_results, calls), if_=any(map(may_have_files, calls)))
 
-    async def check_file_names(self, hits: Sequence[tuple[CachedCall, Result]]) -> None:
-        """Look for a file name among the arguments of each function's first hit that has no note about that.
-
-        The results of earlier releases have none.
-        """
-        for call, result in hits:
-            if result.notes.has_file_name is None and call.task_type not in self._with_checked_hits:
-                self._with_checked_hits.add(call.task_type)
-                texts = possible_file_names_in(vars(call.arguments))
-                paths = [*call.paths, *call.state.paths, *(file.path for file in result.returned_files)]
-                if texts and await self.threads.run(partial(names_another_file, texts, paths)):
-                    call.task_type.notices.warn(sentences.FILE_NAME_IS_NOT_WATCHED)
-
     def outcome_of(self, call: CachedCall, hit: Hit) -> Completed | None:
         """Return the outcome of a hit; None if the result is damaged, or does not fit the return annotation."""
         result, last = hit.result, call.results[0]
@@ -129,7 +125,7 @@ class Lookups:
         outcome = Completed(result_text=_text_of(result), result_facts=facts, skipped=True)
         self.reports.used(call, result)
         if hit.stored is not last:
-            self.reports.went_back(call, call.state.differences_of_code(last))
+            self.reports.went_back(call, last)
         if result is not last:
             self.attach_entry(outcome, call, result, [one for one in call.results if one is not hit.stored])
         return outcome
@@ -148,7 +144,7 @@ class Lookups:
         if call.error is not None:
             return Reason(error=call.error)
         if call.results:
-            may_look = bool(call.results[1:] or call.results[0].global_files)
+            may_look = any(one.own_files or one.shared_files for one in call.results)
             return await self.in_thread(partial(call.state.reason_against, call.results), if_=may_look)
         # An entry without results shows that the call has been made in this directory before.
         if call.folder is None or call.stored_at or not (others := self.folders.other_than(call.folder)):
@@ -178,29 +174,38 @@ class Lookups:
 def leading_results(calls: Sequence[CachedCall]) -> list[Hit | None]:
     """Do the work of `Lookups.find`, which may look at files."""
     found: list[Hit | None] = []
+    # No call runs between these, so a file that they share is looked at once.
+    is_same = cache(State.is_same)
     for call in calls:
-        if not (fitting := call.state.fitting(call.results)):
+        if not (fitting := call.state.fitting(call.results, partial(is_same, call.state))):
             return [*found, None]
         best = fitting[0]
-        found.append(Hit(best, upgraded(best, call.state) if best.has_form_of_0_4_0 else best))
+        found.append(Hit(best, upgraded(best, call.state) if best.has_form_of_0_4_0 else _restamped(best)))
     return found
+
+
+def _restamped(result: Result) -> Result:
+    """Return the same result, unless a large file of it has got a new time, as after a checkout."""
+    lists = result.given_files, result.returned_files, result.global_files
+    given, returned, shared = now = [list(map(restamped, files)) for files in lists]
+    is_same = all(new == list(old) for new, old in zip(now, lists, strict=True))
+    return (
+        result
+        if is_same
+        else result._replace(given_files=given, returned_files=returned, global_files=shared)
+    )
 
 
 def refusal_of(call: CachedCall) -> Notice | None:
     """Return why no call of a function can be cached, or None."""
-    if not call.state.does_code_decide:
-        return None
-    if not call.state.codes[0].scope.has_bytecode:
-        return sentences.HAS_NO_BYTECODE
-    return sentences.TOO_MANY_PATHS if len(call.state.paths) > sentences.MOST_GLOBAL_PATHS else None
+    is_unreadable = call.state.does_code_decide and not call.state.codes[0].scope.has_bytecode
+    return sentences.HAS_NO_BYTECODE if is_unreadable else None
 
 
 def may_have_files(call: CachedCall) -> bool:
     """Whether the look-up of a call may have to look at files."""
     results = filter(call.state.accepts, call.results)
-    return any(
-        one.given_files or one.returned_files or one.global_files or call.state.paths for one in results
-    )
+    return any(one.own_files or one.shared_files or call.state.paths for one in results)
 
 
 def _text_of(result: Result) -> JsonText | None:

@@ -9,6 +9,8 @@ VERSION = "version="
 PYTHON = "the version of Python"
 FOLDER = "the working directory"
 
+KEPT_FILE = "a file that an earlier process had kept in memory"
+
 UNKNOWN_CODE = "its code or globals"
 """Stands for a difference that has no name, as with a result of 0.4.0."""
 

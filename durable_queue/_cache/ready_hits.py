@@ -64,15 +64,12 @@ class ReadyHits:
             if call is None or not self.may_hit_by_call(task, call):
                 break
             calls.append(call)
-        for call in {call.state: call for call in calls}.values():
-            self._lookups.reports.looked_up(call)
-            self._lookups.drift.of_settings(call)
+        if self._lookups.drop_outdated(calls):
+            return []
         try:
             # The caller is a transaction, for which all other writes wait.
             async with asyncio.timeout(SLOW_DISK):
                 found = await self._lookups.find(calls)
-                pairs = zip(calls, found, strict=False)
-                await self._lookups.check_file_names([(call, hit.result) for call, hit in pairs if hit])
         except TimeoutError:
             self._is_disk_slow = True
             return []
@@ -121,7 +118,11 @@ class ReadyHits:
     ) -> CachedCall | None:
         """Return the call of a task if its entry has been read ahead, and is still the right one."""
         call = self._prefetched.get(task.id)
-        if call is None or call.task_type is not self._lookups.registry.types.get(task.type):
+        if (
+            call is None
+            or call.state.is_dropped
+            or call.task_type is not self._lookups.registry.types.get(task.type)
+        ):
             return None
         # A key gives its id to the next task that has it, whose arguments may be others.
         is_same = call.task is task or _payload_of(call.task) == _payload_of(task)

@@ -2,22 +2,16 @@
 
 from collections.abc import Sequence
 
+from durable_queue._cache.listings import MOST_FILES
 from durable_queue._cache.names import PLURALS
 from durable_queue._cache.states import Reason
 from durable_queue._core.engine.notices import Notice
-
-MOST_GLOBAL_PATHS = 100
-"""How many paths a cached function may read from globals. Each call checks them all, and stores their states."""
 
 NO_RESULT = "no result is stored"
 
 _MOST_NAMES = 3
 _KEEP_RESULTS = (
     ' To keep its results, use cache="arguments". Each later edit that matters then needs a higher version=.'
-)
-_OR_VERSION = (
-    "or track such changes yourself with version= in @task. version=1 keeps the results so far, and each higher "
-    "number runs the calls again"
 )
 
 
@@ -34,19 +28,25 @@ def have_changed(names: Sequence[str]) -> str:
     return f"{listed(names)} {'have' if names[1:] or names[0] in PLURALS else 'has'} changed"
 
 
-def why(reason: Reason, own_files: str = "a file") -> str:
+def why(reason: Reason, *, shows_files: bool) -> str:
     """Return the clause that says why a call misses."""
     if reason.error is not None:
         return f"its stored result cannot be read ({reason.error})"
-    return have_changed(reason.names or [own_files])
+    files = reason.files if shows_files else ["a file that it reads"][: len(reason.files)]
+    return have_changed([*reason.names, *files] or ["a file"])
 
 
-def runs_again(function: str, reason: Reason, *, only_some: bool) -> str:
+def runs_again(function: str, reason: Reason, *, only_some: bool, shows_files: bool) -> str:
     """Return the line before the first call that runs again for a reason that all calls of its function share."""
     start = f"Some calls of {function} run" if only_some else f"{function} runs"
     advice = _KEEP_RESULTS if reason.is_only_code else ""
     cause = ", by an edit or by an update of Python" if reason.is_only_bytecode else ""
-    return f"{start} again, because {why(reason)}{cause}.{advice}"
+    return f"{start} again, because {why(reason, shows_files=shows_files)}{cause}.{advice}"
+
+
+def own_file_has_changed(function: str, path: str) -> str:
+    """Return the line before the first call that runs again because of a file of its own."""
+    return f"{function} runs again where a file has changed, beginning with {path}."
 
 
 def goes_back(function: str, names: Sequence[str], *, only_some: bool) -> str:
@@ -61,49 +61,21 @@ def goes_back(function: str, names: Sequence[str], *, only_some: bool) -> str:
 # What is not compared
 
 
-def values_are_not_compared(names: Sequence[str]) -> Notice:
-    """For variables that hold an object whose contents cannot be read."""
-    return Notice(
-        "cache: values",
-        f"the cache cannot compare the contents of {listed(names)}, and may give old results of {{}} after a change; "
-        f"pass what the result depends on as an argument, {_OR_VERSION}",
+def values_cannot_be_compared(function: str, names: Sequence[str]) -> str:
+    """Return why a function is not called, if some of its variables hold an object whose contents cannot be read."""
+    return (
+        f"the cache cannot compare the contents of {listed(names)}, so it would give old results of {function!r} "
+        "after a change. The function was not called. Write version=1 in @task, and increase that number after each "
+        "such change; or make the object in a function with @functools.cache, and call that function"
     )
 
 
-def modules_are_not_compared(names: Sequence[str]) -> Notice:
-    """For modules of the user's that are imported in a function, or used as values."""
+def result_is_of_earlier_release(names: Sequence[str]) -> Notice:
+    """For a result whose release did not know what the call had read."""
     return Notice(
-        "cache: modules",
-        f"the cache does not notice an edit of {listed(names)}, which {{}} imports inside a function or uses as a "
-        f"value; import the module at the top of the file and name the functions that you call, {_OR_VERSION}",
-    )
-
-
-def namespaces_are_not_compared(names: Sequence[str]) -> Notice:
-    """For modules of the user's that the code names through a namespace package."""
-    return Notice(
-        "cache: namespaces",
-        f"the cache does not notice an edit of {listed(names)}, which {{}} uses through a folder without __init__.py; "
-        f"add an empty __init__.py to that folder, which runs the calls once more, {_OR_VERSION}",
-    )
-
-
-def files_are_not_compared(names: Sequence[str]) -> Notice:
-    """For strings in the code or in globals that name a file."""
-    return Notice(
-        "cache: files",
-        f"{{}} has the name of a file in a string ({listed(names)}), and the cache does not notice when that file "
-        f"changes; if the function reads the file, put its Path into a global or an argument, {_OR_VERSION}",
-    )
-
-
-def changed_files_are_not_compared(names: Sequence[str]) -> Notice:
-    """For paths in globals whose files have changed during a call."""
-    return Notice(
-        "cache: changed global file",
-        f"the file in {listed(names)} changed during a call of {{}}, so the cache does not compare it for that call; "
-        "if the function writes that file, return its Path. If it is a log, keep its name in a str. If you have "
-        "edited the file, increase version= in @task, which is 1 by default",
+        "cache: earlier release",
+        f"{{}} takes a result of an earlier release, which has not compared {listed(names)}; after a change of that, "
+        "increase version= in @task, which is 1 by default",
     )
 
 
@@ -112,30 +84,6 @@ METADATA_IS_NOT_COMPARED = Notice(
     "{} reads the metadata of its task, which the cache does not compare, so a task with other metadata gets the same "
     "result; pass the value as an argument, or read it in middleware if it is only for the log",
 )
-
-FILE_NAME_IS_NOT_WATCHED = Notice(
-    "file name",
-    "a str among the arguments of {} names a file, and the cache will not notice when that file changes; "
-    "pass it as a Path",
-)
-
-
-# Returned files
-
-RETURNED_FILE_IS_MISSING = Notice(
-    "cache: missing file",
-    "{} has returned the Path of a file that does not exist, and the cache keeps that result; raise an exception if "
-    "the file could not be written, or return a str if it is only a name",
-)
-
-
-def returned_file_is_changed(writer: str) -> Notice:
-    """For a file that one call has returned, and that another call has then changed."""
-    return Notice(
-        "cache: shared file",
-        f"a file that a call of {{}} has returned was then changed by another call of {writer!r}, so the first call "
-        "will run again; let each call write a file of its own, or return the data and write it in one uncached task",
-    )
 
 
 # What is not cached
@@ -154,8 +102,16 @@ _CACHE_BY = "if a completed call must never be repeated, use cache_by= instead o
 HAS_EARLIER_STEPS = _is_not_stored("the call has used the steps of an earlier attempt", _CACHE_BY)
 HAS_HANDED_OFF = _is_not_stored("the call has handed its work off", _CACHE_BY)
 BEGAN_BEFORE_START = _is_not_stored("the call went to a cluster before this queue was started", _CACHE_BY)
+HAS_FAILED_PROGRAM = _is_not_stored(
+    "a subprocess of the call was killed, or has failed unnoticed",
+    "pass check=True, or look at its returncode",
+)
 FILE_CANNOT_BE_CHECKED = _is_not_stored(
-    "a Path among its arguments or in its result cannot be looked at", "check that path and its permissions"
+    f"it uses a path that cannot be compared, such as a pipe or a folder with more than {MOST_FILES:,} files",
+    "pass the files that it reads",
+)
+CHANGED_FILE_IS_NOT_RETURNED = _is_not_stored(
+    "a file among its arguments changed while it ran", "if the function writes that file, return its path"
 )
 
 HAS_NEW_TASKS = Notice(
@@ -179,11 +135,10 @@ PURGE_FORGETS_CALLS = Notice(
 
 
 def settings_have_changed(names: Sequence[str]) -> Notice:
-    """For settings that the program has changed while its queue runs."""
+    """For settings that the program has changed while a call ran."""
     return Notice(
         "cache: settings",
-        f"{have_changed(names)} since the first call of {{}} in this queue, so the cache gives results for the earlier "
-        "value and stores no new ones; pass the value as an argument, or stop and start the queue after such a change",
+        f"{have_changed(names)} during a call of {{}}, so its result is not cached; pass the value as an argument",
     )
 
 
@@ -203,26 +158,7 @@ HAS_NO_BYTECODE = Notice(
     'use cache="arguments", and increase version= in @task after each change',
 )
 
-TOO_MANY_PATHS = Notice(
-    "paths",
-    "the calls of {} are not cached, because it reads globals or attributes with more than "
-    f"{MOST_GLOBAL_PATHS} paths, which each call would have to check; "
-    "pass each call its own files as arguments, or drop cache=True",
-)
-
-FOLDER_IS_NOT_CACHED = Notice(
-    "folder",
-    "a call of {} is not cached, because it takes or returns the path of a folder, or of something else that is not a "
-    "file; pass the file that it reads or writes, or drop cache=True",
-)
-
 DEPENDENCIES_ARE_NOT_CACHED = Notice(
     "dependencies",
     "a call of {} is not cached, because it reads its dependencies from the context; pass their outputs as arguments",
-)
-
-CHANGED_FILE_IS_NOT_RETURNED = Notice(
-    "changed file",
-    "a call of {} is not cached, because a file among its arguments changed while it ran; if the function writes that "
-    "file, return its path",
 )

@@ -1,128 +1,263 @@
-"""Looks at the files of one call before and after the call, and decides which of them its result depends on."""
+"""Decides which files the result of one call depends on.
+
+`reads` tells what the call was seen to do. The watch adds the files that the arguments, the globals and the result
+name, because a library may use those in a way that cannot be seen. It looks at them before and after the call.
+"""
+
+# ruff: noqa: PTH109, PTH112, PTH113, PTH119 - a Path may raise for a text that is no name
 
 import os
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import cached_property
+from itertools import islice
 
+from durable_queue._cache import listings, sentences
+from durable_queue._cache.calls import CachedCall
 from durable_queue._cache.entries import Result
-from durable_queue._cache.files import FileState, NoFileError, files_among, names_another_file, states_of
+from durable_queue._cache.files import (
+    FileState,
+    first_look,
+    is_unchanged,
+    looks_like_file_name,
+    state_or_none,
+    with_digest,
+)
+from durable_queue._cache.listings import Listing, listing_of
+from durable_queue._cache.reads.left_out import is_left_out, is_log_or_database, is_secret_file
+from durable_queue._cache.reads.read import Observed, Write, absolute, folders_above
+from durable_queue._cache.reads.words import Words, texts_in
+from durable_queue._cache.states import THIS_PROCESS
+from durable_queue._core.engine.notices import Notice
+from durable_queue._core.util.held_paths import members_of, parts_of, paths_in
+from durable_queue._core.util.json_text import SCALARS
+
+_MOST_TEXTS = 100
+"""How many strings among the arguments are tried as names of files."""
+
+
+class _NotStoredError(Exception):
+    """No result could tell when it is out of date."""
+
+    def __init__(self, notice: Notice) -> None:
+        self.notice = notice
 
 
 class Watch:
-    """Looks at the files of a call. Both looks may block as long as the disk does, and neither raises.
-
-    Args:
-        given: the paths among the arguments.
-        named: the paths that the function reads from globals.
-        texts: strings among the arguments, which should not be names of files.
-        constants: strings in the code and in globals, each with whether it has named a file so far.
+    """The files of one call. Both looks may block as long as the disk does, and neither raises.
 
     Attributes:
-        is_done: whether `look_after` has been called.
-        files: a result with nothing but its files; None if no result could tell when it is out of date.
-        has_folder: whether the reason for having no `files` is a folder among the arguments or in the result.
-        has_changed_file: whether the reason is an argument that has changed and was not returned.
-        has_file_name: whether one of `texts` names a file that is not looked at; None without any.
+        verdict: after `look_after`, a result with nothing but its files, or the warning that says why there is none.
+        has_overwritten: whether the call has written a file other than a log or a database.
     """
 
-    is_done = has_folder = has_changed_file = False
-    has_file_name: bool | None = None
-    files: Result | None = None
-    _given_before: list[FileState] | None = None
-    _named_before: Sequence[FileState] = ()
-    _constants_before: Mapping[str, FileState] = {}
+    verdict: Result | Notice | None = None
+    has_overwritten = False
+    _given: Sequence[tuple[str, FileState | None]] = ()
+    _in_arguments: Sequence[FileState] = ()
+    _in_globals: Sequence[FileState] = ()
 
-    def __init__(
-        self,
-        given: Sequence[str],
-        named: Collection[str],
-        texts: Sequence[str],
-        constants: Mapping[str, bool],
-    ) -> None:
-        self._given, self._named, self._texts, self._constants = given, named, texts, constants
+    def __init__(self, call: CachedCall) -> None:
+        self._call = call
+        self._texts = _file_names_in(vars(call.arguments))
 
     @property
     def has_files(self) -> bool:
         """Whether `look_before` has anything to look at."""
-        return bool(self._given or self._named) or any(self._constants.values())
+        state = self._call.state
+        return bool(self._call.paths or self._texts or state.paths or state.file_names)
 
     @property
-    def may_have_files(self) -> bool:
-        """Whether `look_after` has anything to look at, apart from the result."""
-        return bool(self._given or self._named or self._texts or self._constants)
+    def has_paths(self) -> bool:
+        """Whether one of those things is a `Path`. Most strings name no file, so a look at them takes no time."""
+        return bool(self._call.paths or self._call.state.paths)
 
     @property
-    def before(self) -> list[FileState]:
-        """The states of the given and the named files before the call."""
-        return [*(self._given_before or ()), *self._named_before]
+    def has_found_files(self) -> bool:
+        """Whether `look_after` has anything to look at, apart from what the call has done and returned."""
+        return bool(self._given or self._in_arguments or self._in_globals)
 
     def look_before(self) -> None:
         """Take the states just before the function is called."""
-        self._given_before = self._states_of(self._given)
-        if self._named:
-            self._named_before = states_of_files_among(self._named)
-        if self._constants:
-            self._constants_before = files_among(text for text, is_file in self._constants.items() if is_file)
+        state = self._call.state
+        self._given = [(path, first_look(path)) for path in self._call.paths]
+        self._in_arguments = _files_among(self._texts)
+        paths = (first_look(path) for path in state.paths if not is_secret_file(path))
+        texts = (text for text in state.file_names if not is_left_out(text, is_named_by_user=False))
+        self._in_globals = [*filter(None, paths), *_files_among(texts)]
 
-    def look_after(self, in_result: Sequence[str]) -> None:
-        """Take the states once the function has returned, given the paths in its result; set the attributes."""
-        self.is_done = True
-        if self._texts:
-            self.has_file_name = names_another_file(self._texts, [*self._given, *self._named, *in_result])
-        if self._given_before is None:
-            return
-        given, returned = self._states_of(self._given), self._states_of(in_result)
-        if given is None or returned is None:
-            return
-        written = {state.resolved for state in returned}
-        if given != self._given_before and any(
-            state.resolved not in written for state in set(given).difference(self._given_before)
-        ):
-            # Such a result would fit again only if the call's work was undone, as by deleting the file.
-            self.has_changed_file = True
-            return
-        only_given = [state for state in given if state not in returned] if returned else given
-        self.files = Result(
-            "", given_files=only_given, returned_files=returned, folder=folder_of(given + returned)
-        )
-        if self._named or self._constants:
-            self.files = self._with_files_of_code(self.files, written)
-
-    def _with_files_of_code(self, files: Result, written: Collection[str]) -> Result:
-        own = set(files.own_files)
-        named = [state for state in states_of_files_among(self._named) if state not in own]
-        # A global that names a file which the call has changed, such as a log, is not one of its inputs.
-        changed = [state for state in named if state not in self._named_before]
-        constants = files_among(self._constants).items()
-        return files._replace(
-            global_files=[state for state in named if state not in changed],
-            changed_paths=[state.path for state in changed if state.resolved not in written],
-            changed_texts=[text for text, state in constants if state != self._constants_before.get(text)],
-            folder=files.folder or folder_of(named),
-        )
-
-    def _states_of(self, paths: Iterable[str]) -> list[FileState] | None:
+    def look_after(self, value: object, observed: Observed) -> None:
+        """Set `verdict`, once the function has returned a value."""
         try:
-            return states_of(paths)
-        except NoFileError:
-            self.has_folder = True
-        except OSError, ValueError:
-            # The function gets the same error if it needs the file.
-            pass
-        return None
+            if observed.has_failed_program:
+                raise _NotStoredError(sentences.HAS_FAILED_PROGRAM)
+            if observed.has_unknown_input:
+                raise _NotStoredError(sentences.FILE_CANNOT_BE_CHECKED)
+            paths = paths_in(value)
+            is_empty = not (self.has_found_files or paths or observed.inputs or observed.written)
+            self.verdict = _WITHOUT_FILES if is_empty else self._result(value, paths, observed)
+        except _NotStoredError as error:
+            self.verdict = error.notice
+
+    @cached_property
+    def _words(self) -> Words:
+        return Words.of(vars(self._call.arguments))
+
+    def _result(self, value: object, in_result: Sequence[str], observed: Observed) -> Result:
+        files = _Files(observed)
+        self.has_overwritten = any(
+            not one.is_added_to and os.path.isfile(key) for key, one in files.written.items()
+        )
+        for path in in_result:
+            files.add_output(path, resolves=True)
+        for path, before in self._given:
+            self._add_argument(files, path, before)
+        folders = {absolute(path) for path, _ in self._given if os.path.isdir(path)}
+        if observed.written:
+            self._add_written(files, value, folders)
+        for states, is_own in (self._in_arguments, True), (self._in_globals, False):
+            for before in states:
+                # It may be a file that the call changes, such as a log.
+                is_input = absolute(before.path) not in observed.written and not files.has_output(before.path)
+                if is_input and is_unchanged(before):
+                    files.add_input(with_digest(before), is_own=is_own)
+        for found in observed.inputs:
+            files.add_seen(found, is_own=self._is_own(found.path, folders))
+        paths = [*in_result, *self._call.paths, *(one.path for one in self._in_globals if one.resolved)]
+        return files.as_result(folder_of(paths))
+
+    def _add_argument(self, files: _Files, path: str, before: FileState | None) -> None:
+        """Add a `Path` among the arguments as an input, or as an output if the call has changed it."""
+        write = files.written.get(absolute(path))
+        if files.has_output(path) or (write is not None and write.is_added_to):
+            return
+        if before is not None and write is None and is_unchanged(before):
+            files.add_input(with_digest(before), is_own=True)
+            return
+        is_written_by_call = before is None or before.size is None or (write is not None and write.is_seen)
+        if not (is_written_by_call or self._was_output(path)):
+            # It may have been saved or copied while the call read it.
+            raise _NotStoredError(sentences.CHANGED_FILE_IS_NOT_RETURNED)
+        files.add_output(path, resolves=True)
+
+    def _was_output(self, path: str) -> bool:
+        return any(state.path == path for result in self._call.results for state in result.returned_files)
+
+    def _add_written(self, files: _Files, value: object, folders: set[str]) -> None:
+        """Add those of the written files that the call is meant to make. A dump or a session file is none of them."""
+        texts = set(texts_in(value))
+        for key, write in files.written.items():
+            if write.is_added_to or files.has_output(write.path) or os.path.isdir(write.path):
+                continue
+            is_returned = not texts.isdisjoint((write.path, key, os.path.basename(write.path)))
+            if is_returned or (write.may_be_input and self._words.has_stem_of(write.path)):
+                files.add_output(write.path, resolves=False)
+            elif self._is_purpose(write, value, folders) and os.path.isfile(write.path):
+                # Other calls may write the same file, so its contents do not count.
+                files.add_input(Listing(listings.PRESENCE, write.path, "file"), is_own=True)
+
+    def _is_purpose(self, write: Write, value: object, folders: set[str]) -> bool:
+        """Whether an argument names a written file, or that file is what a call without a value is made for."""
+        if write.path in self._texts:
+            return True
+        is_of_call = value is None and (not self._words.all or self._is_own(write.path, folders))
+        return is_of_call and not is_left_out(write.path, is_named_by_user=False)
+
+    def _is_own(self, path: str, folders: set[str]) -> bool:
+        if folders and not folders.isdisjoint([absolute(path), *folders_above(absolute(path))]):
+            return True
+        return bool(self._words.split(path).words)
 
 
-def states_of_files_among(paths: Iterable[str]) -> list[FileState]:
-    """Leave out folders: a global such as ``OUT = Path("out")`` must not keep a function from being cached."""
-    states = []
-    for path in paths:
-        with suppress(OSError, ValueError):
-            states += states_of([path])
-    return states
+class _Files:
+    """Collects the files of a result, each of them once."""
+
+    def __init__(self, observed: Observed) -> None:
+        self.written, self._observed = observed.written, observed
+        self._outputs: dict[str, FileState] = {}
+        self._inputs: dict[object, tuple[FileState | Listing, bool]] = {}
+        self._folders: list[str] = []
+
+    def has_output(self, path: str) -> bool:
+        return absolute(path) in self._outputs
+
+    def add_output(self, path: str, *, resolves: bool) -> None:
+        """Add a file or a folder as the call has left it."""
+        if (state := state_or_none(path, resolves=resolves)) is not None:
+            self._outputs[absolute(path)] = with_digest(state)
+        elif os.path.isdir(path):
+            self._folders.append(path)
+        elif resolves:
+            raise _NotStoredError(sentences.FILE_CANNOT_BE_CHECKED)
+
+    def add_input(self, found: FileState | Listing, *, is_own: bool) -> None:
+        self._inputs.setdefault(_key_of(found), (found, is_own))
+
+    def add_seen(self, found: FileState | Listing, *, is_own: bool) -> None:
+        """Add an input that the call was seen to read. It may have got other contents than the watch has found."""
+        known, was_own = self._inputs.get(_key_of(found), (None, False))
+        if not (isinstance(found, FileState) and self.has_output(found.path)):
+            if isinstance(found, FileState) and isinstance(known, FileState):
+                found = found._replace(path=known.path, resolved=known.resolved)
+            self._inputs[_key_of(found)] = found, is_own or was_own
+
+    def as_result(self, folder: str | None) -> Result:
+        """Return a result with nothing but these files."""
+        for path in dict.fromkeys(self._folders):
+            self._add_folder(path)
+        inputs = self._inputs.values()
+        return Result(
+            "",
+            given_files=[one for one, is_own in inputs if is_own and isinstance(one, FileState)],
+            returned_files=list(self._outputs.values()),
+            global_files=[one for one, is_own in inputs if not is_own and isinstance(one, FileState)],
+            given_listings=[one for one, is_own in inputs if is_own and isinstance(one, Listing)],
+            global_listings=[one for one, is_own in inputs if not is_own and isinstance(one, Listing)],
+            folder=folder,
+            process=THIS_PROCESS if self._observed.has_outdated_input else None,
+        )
+
+    def _add_folder(self, path: str) -> None:
+        """Compare a folder among the arguments or in the result as a whole, unless the call was seen to use it."""
+        key = absolute(path)
+        written = [one for name, one in self.written.items() if key in folders_above(name)]
+        for write in written:
+            if not (write.is_added_to or self.has_output(write.path)) and os.path.isfile(write.path):
+                self.add_input(Listing(listings.PRESENCE, write.path, "file"), is_own=True)
+        used = [*self._outputs, *(absolute(one.path) for one in self._observed.inputs)]
+        if written or any(key == name or key in folders_above(name) for name in used):
+            return
+        if (tree := listing_of(listings.TREE, path)) is None:
+            raise _NotStoredError(sentences.FILE_CANNOT_BE_CHECKED)
+        self.add_input(tree, is_own=True)
 
 
-def folder_of(states: Iterable[FileState]) -> str | None:
-    """Return the working directory if one of some files has a relative path."""
+_WITHOUT_FILES = Result("")
+
+
+def _key_of(found: FileState | Listing) -> object:
+    return absolute(found.path), isinstance(found, Listing) and found.kind
+
+
+def _file_names_in(arguments: dict[str, object]) -> list[str]:
+    values = arguments.values()
+    # Most rows have only texts and numbers, and their calls should be quick.
+    texts = (
+        values
+        if SCALARS.issuperset(map(type, values))
+        else (one for part in parts_of(arguments) for one in members_of(part))
+    )
+    return list(islice((one for one in texts if type(one) is str and looks_like_file_name(one)), _MOST_TEXTS))
+
+
+def _files_among(texts: Iterable[str]) -> list[FileState]:
+    """Return the states of the files that some strings name. Most strings that name nothing are no names."""
+    states = (first_look(text, resolves=False) for text in texts if not is_log_or_database(text))
+    return [state for state in states if state is not None and state.size is not None]
+
+
+def folder_of(paths: Iterable[str]) -> str | None:
+    """Return the working directory if one of some paths is relative."""
     with suppress(OSError):
-        return None if all(os.path.isabs(state.path) for state in states) else os.getcwd()  # noqa: PTH109, PTH117 - as text
+        return None if all(map(os.path.isabs, paths)) else os.getcwd()
     return None

@@ -10,7 +10,6 @@ import pickle
 import signal
 import sys
 import threading
-from collections.abc import Mapping
 from contextlib import suppress
 from multiprocessing import spawn
 from typing import Any
@@ -24,12 +23,11 @@ from durable_queue._processes import group
 from durable_queue._processes.group import Channel, task_lock
 from durable_queue._processes.log import ChildLog
 from durable_queue._processes.remote import POLL_SECONDS, RemoteBackend, RemoteError, dump_result
-lazy from durable_queue._cache.code.code import same_in_each_process
+lazy from durable_queue._cache.in_pool import CallInPool
 
 CANCEL = b""
 MAIN_NAMES = ("__main__", "__mp_main__")
 
-_codes: dict[tuple[object, ...], Mapping[str, str]] = {}
 _reported_modules: set[str] = set()
 
 
@@ -117,7 +115,7 @@ def _serve(channel: Channel, main_module: dict[str, Any]) -> None:
         os.chdir(directory)
     backend, ended = _Backend(channel, *attempt), threading.Event()
     if is_cached:
-        backend.code = _code_before_first_call(backend.task.type, handler)
+        backend.cached = CallInPool(backend.task.type, handler, task)
     relay = threading.Thread(target=backend.relay, args=(ended,), name="durable_queue relay", daemon=True)
     with task_lock(lock_name):
         channel.send(("started", None))
@@ -142,15 +140,6 @@ def _report_new_modules(channel: Channel, since: float) -> None:
     _reported_modules.update(names)
     if files := {name: file for name in names if (file := file_of(sys.modules.get(name)))}:
         channel.send(("loaded", LoadedModules(files, since)))
-
-
-def _code_before_first_call(task_type: str, handler: object) -> Mapping[str, str]:
-    """Return what the queue compares with its own code, since this process has imported the program anew."""
-    # A method is another object in each call, and a replaced function has the same type.
-    key = task_type, getattr(handler, "__module__", None), getattr(handler, "__qualname__", None)
-    if key not in _codes:
-        _codes[key] = same_in_each_process(handler)
-    return _codes[key]
 
 
 def _load(call: bytes, main_module: dict[str, Any]) -> Any:

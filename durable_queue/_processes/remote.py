@@ -8,7 +8,7 @@ import os
 import pickle
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import UTC, datetime
 from functools import cache, lru_cache, partial
 from typing import Any, NoReturn
@@ -45,6 +45,7 @@ from durable_queue._core.util.placeholders import placeholders_in
 from durable_queue._core.util.subprocesses import ended_subprocesses
 from durable_queue._core.values.functions import annotation_of
 from durable_queue._core.values.values import ValueCodecs
+lazy from durable_queue._cache.in_pool import CallInPool
 lazy from durable_queue._core.engine.encrypting import MarkerCipher
 
 Dumps = Callable[[Any], bytes]
@@ -66,10 +67,10 @@ class RemoteBackend(Backend):
         marker_cipher: encrypts the result of the task's marker, if the queue has keys.
 
     Attributes:
-        code: see `HandlerReturn`.
+        cached: the cache's part of the call, for a cached function in a pool process; otherwise None.
     """
 
-    code: Mapping[str, str] | None = None
+    cached: CallInPool | None = None
 
     def __init__(
         self,
@@ -113,7 +114,8 @@ class RemoteBackend(Backend):
         current_backend.set(self)
         self._function = handler if isinstance(task, Arguments) else None
         subprocesses = ended_subprocesses()
-        value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
+        with self.cached or nullcontext():
+            value = call_inside(middleware, self, partial(self._call_to_end, handler, task))
         has_ended_subprocess = subprocesses != ended_subprocesses()
         self.has_returned = True
         self.check_programs()
@@ -122,17 +124,19 @@ class RemoteBackend(Backend):
             call.is_used = True
         if unused := last_unused(self.taken):
             self.warn(output_is_unused(str(unused.function)))
-        is_for_cache = self.has_read_dependencies or self.has_read_metadata or self.code or self._plain_calls
+        is_for_cache = (
+            self.has_read_dependencies or self.has_read_metadata or self.cached or self._plain_calls
+        )
         if not (calls or self.spawned or self._notices or is_for_cache or has_ended_subprocess):
             return value
-        return self.returned(value)._replace(
+        returned = self.returned(value)._replace(
             calls=calls,
             taken=(),
             notices=self._notices,
-            code=self.code,
             plain_calls=self._plain_calls,
             has_ended_subprocess=has_ended_subprocess,
         )
+        return returned if self.cached is None else self.cached.added_to(returned)
 
     def _call_to_end(self, handler: Callable[..., Any], task: object) -> Any:
         value = call_handler(handler, task, self)

@@ -18,15 +18,18 @@ from durable_queue._cache.code.variables import Place, Variable
 _MAY_BE_BLANK = {type(None), int, float, list, dict, set}
 
 
-def parts_of_function(root: object, defaults: Collection[Variable], blanks: dict[Place, object]) -> Parts:
+def parts_of_function(
+    kind: type[Parts], root: object, defaults: Collection[Variable], blanks: dict[Place, object]
+) -> Parts:
     """Return the parts of a function or a class, with a blank value for each such variable.
 
     Args:
+        kind: takes it apart.
         root: see `Parts`.
         defaults: see `Parts`.
         blanks: the variables that earlier functions have found blank, with their values. This function adds to it.
     """
-    parts, stand_ins = Parts(root, defaults), {}
+    parts, stand_ins = kind(root, defaults), {}
     for part in _filled_by_calls(root, parts):
         place, value = part.variable.place, part.variable.value
         if type(value) in _MAY_BE_BLANK and not value:
@@ -35,7 +38,7 @@ def parts_of_function(root: object, defaults: Collection[Variable], blanks: dict
             stand_ins[place] = blanks.get(place)
     if not stand_ins:
         return parts
-    with_stand_ins = Parts(root, defaults, stand_ins)
+    with_stand_ins = kind(root, defaults, stand_ins)
     with_stand_ins.replaced = [part for part in parts.found if part.variable.place in stand_ins]
     return with_stand_ins
 

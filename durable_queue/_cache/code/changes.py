@@ -6,6 +6,7 @@ cache uses it to tell a value that the functions change themselves from a settin
 
 import dis
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import lru_cache
 from itertools import pairwise
 from types import CodeType
 from typing import Literal
@@ -15,10 +16,12 @@ from durable_queue._cache.code.instructions import (
     LOADS_ATTRIBUTE,
     LOADS_CELL,
     LOADS_GLOBAL,
+    ONLY_ADD,
     instructions_of,
     nested_in,
     operator_of,
     unfused,
+    uses_of,
 )
 
 _Fate = Literal["changed", "passed", "read"]
@@ -40,13 +43,14 @@ class Changes:
     Attributes:
         variables: globals and variables of closures, and the attributes of those.
         attributes: all names in `variables`, and the attributes of ``self``.
+        is_parameter_changed: whether one of the functions changes an argument.
     """
 
     def __init__(self, functions: Iterable[CodeType]) -> None:
         self.variables: set[str] = set()
         self.attributes: set[str] = set()
         self._passed: set[str] = set()
-        self._is_parameter_changed = False
+        self.is_parameter_changed = False
         for function in functions:
             for code in nested_in(function):
                 self._read(code)
@@ -58,7 +62,7 @@ class Changes:
 
     def may_have(self, words: Sequence[str]) -> bool:
         """Whether the code passes this variable to a function, and one of the functions changes an argument."""
-        return self._is_parameter_changed and words[-1] in self._passed
+        return self.is_parameter_changed and words[-1] in self._passed
 
     def _read(self, code: CodeType) -> None:
         loads = [(one, _local_of(one), following) for one, following in _with_following(code)]
@@ -66,7 +70,7 @@ class Changes:
             name for _, name, following in loads if name and _fate(name, following, ())[1] == "changed"
         }
         parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
-        self._is_parameter_changed |= not changed.difference(_INSTANCE).isdisjoint(parameters)
+        self.is_parameter_changed |= not changed.difference(_INSTANCE).isdisjoint(parameters)
         for one, local, following in loads:
             if one.opname in _ASSIGNS_VARIABLE and one.argval not in code.co_cellvars:
                 self.variables.add(one.argval)
@@ -77,6 +81,21 @@ class Changes:
                     (self.attributes if is_of_instance else self.variables).add(name)
                 elif fate == "passed":
                     self._passed.add(name)
+
+
+@lru_cache(maxsize=512)
+def stores_something(code: CodeType) -> bool:
+    """Whether a function may put something where a later call finds it. Counting or logging calls does not count."""
+    changes = Changes([code])
+    only_added_to: set[str] = set()
+    read: set[str] = set()
+    for use in uses_of(code):
+        words = (use.name, *use.attributes)
+        if use.is_updated or words[-1] in ONLY_ADD:
+            only_added_to.update(words)
+        else:
+            read.update(words)
+    return changes.is_parameter_changed or bool(changes.attributes - (only_added_to - read))
 
 
 def _with_following(code: CodeType) -> Iterator[tuple[dis.Instruction, Sequence[dis.Instruction]]]:

@@ -4,14 +4,22 @@ import logging
 import os
 from collections.abc import Iterable, Mapping
 from functools import cached_property
-from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
 
 from durable_queue._cache import names
+from durable_queue._cache.code import named_files
 from durable_queue._cache.code.blanks import parts_of_function
-from durable_queue._cache.code.blind_spots import BlindSpots, blind_spots_of, is_read
-from durable_queue._cache.code.changes import Changes
+from durable_queue._cache.code.cached_parts import CachedParts
+from durable_queue._cache.code.changes import stores_something
 from durable_queue._cache.code.definitions import default_of
-from durable_queue._cache.code.earlier_releases import EarlierCode
+from durable_queue._cache.code.earlier_releases import EarlierCode, PartsOf090
+from durable_queue._cache.code.loaded_files import (
+    digest_of_module,
+    digest_of_source_file,
+    files_of_modules,
+    modules_imported_by,
+)
+from durable_queue._cache.code.opaque import has_uncompared_data, opaque_objects_in, source_of
 from durable_queue._cache.code.parts import (
     PYTHON_VERSION,
     Kind,
@@ -22,14 +30,41 @@ from durable_queue._cache.code.parts import (
 )
 from durable_queue._cache.code.reach import Reach, reach_of
 from durable_queue._cache.code.settings import Settings
-from durable_queue._cache.code.variables import Place
-from durable_queue._core.util.held_paths import paths_among
-from durable_queue._core.util.objects import is_a
+from durable_queue._cache.code.variables import Place, Variable
+from durable_queue._core.util.objects import attributes_of, is_a, module_name
 
 logger = logging.getLogger("durable_queue")
 
 _LARGE = 20_000
 """The `Part.size` from which one more digest takes a noticeable time."""
+
+_TIMES = {"st_mtime", "st_mtime_ns", "st_ctime", "st_ctime_ns", "st_birthtime", "getmtime", "getctime"}
+
+
+class Digests:
+    """The digests of a function, as one release takes them.
+
+    Args:
+        parts: those of the function.
+        defaults: the defaults among them, by parameter.
+        files: by name, the digests of the files that stand for a module or an object.
+
+    Attributes:
+        digest: covers the loaded code, and the plain data that it reads. Comments, line numbers and the process do not
+            count. The minor version of Python does, and so does a patch release that changes the bytecode.
+        parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
+        defaults: by parameter, the name and the digest of its default.
+        instance: those of `parts` that are the class and the plain data of a method's instance.
+    """
+
+    def __init__(self, parts: Parts, defaults: Mapping[str, Variable], files: Mapping[str, str]) -> None:
+        self.digest = digest_of_texts([PYTHON_VERSION, parts.whole, *files.values()])
+        self.parts = {names.PYTHON: PYTHON_VERSION} | digests_by_name(parts.found) | dict(files)
+        first_digests = {part.name: part.digest for part in reversed(parts.found)}
+        self.defaults = {
+            parameter: (one.name, first_digests[one.name]) for parameter, one in defaults.items()
+        }
+        self.instance = digests_by_name(part for part in parts.found if _is_data_of_instance(part, parts))
 
 
 class Code:
@@ -42,14 +77,14 @@ class Code:
 
     Attributes:
         scope: says which modules count.
-        digest: covers the loaded code, and the plain data that it reads. Comments, line numbers and the process do not
-            count. The minor version of Python does, and so does a patch release that changes the bytecode.
-        parts: a digest for each name that the user knows, nearest first. These only explain a difference in `digest`.
-        defaults: by parameter, the name and the digest of its default.
-        instance: those of `parts` that are the class and the plain data of a method's instance.
+        digests: as this release takes them.
+        functions: those of the user that count.
         paths: each `Path` that the code can read, with the name of the variable that has it.
-        blind_spots: what is not compared.
-        settings: the variables that must keep their values for `digest` to stay true.
+        file_names: the strings in the code and its globals that may name a file.
+        modules: by name, the files of the user's modules that count as a whole.
+        uncompared: the variables that hold an object whose contents cannot be read.
+        reads_times: whether the code asks when a file was changed, so that equal contents are not enough.
+        settings: the variables that must keep their values for `digests` to stay true.
     """
 
     def __init__(
@@ -58,77 +93,138 @@ class Code:
         defaults: Mapping[str, object] | None = None,
         blanks: dict[Place, object] | None = None,
     ) -> None:
-        given = {parameter: default_of(parameter, value) for parameter, value in (defaults or {}).items()}
-        parts = parts_of_function(root, given.values(), {} if blanks is None else blanks)
+        self._root, self._blanks = root, {} if blanks is None else blanks
+        self._defaults = {name: default_of(name, value) for name, value in (defaults or {}).items()}
+        self._parts = parts = parts_of_function(CachedParts, root, self._defaults.values(), self._blanks)
         self.scope = parts.scope
-        self.digest = digest_of_texts([PYTHON_VERSION, parts.whole])
-        self.parts = {names.PYTHON: PYTHON_VERSION} | digests_by_name(parts.found)
-        first_digests = {part.name: part.digest for part in reversed(parts.found)}
-        self.defaults = {parameter: (one.name, first_digests[one.name]) for parameter, one in given.items()}
-        self.instance = digests_by_name(part for part in parts.found if _is_data_of_instance(part, parts))
-        self._root, self._parts = root, parts
-        # A call may change a global, so this is taken now unless it would be slow.
-        self._earlier = EarlierCode(root) if sum(part.size for part in parts.found) < _LARGE else None
+        self.functions = list(filter(parts.scope.has_function, parts.functions))
         self.paths: dict[str, str] = {}
+        self.file_names: list[str] = []
+        self.modules: dict[str, str] = {}
+        self.uncompared: list[Part] = []
+        self.reads_times = False
+        self.settings = Settings((), parts)
+        self._reach = Reach([], [], set())
         try:
-            self._follow_reach(root, parts)
+            files = self._follow_reach()
         except Exception:  # a global can be anything
             logger.debug("the cache cannot search the globals of a function", exc_info=True)
             # Its files may have changed, so no other digest is to equal this one.
-            self.digest = os.urandom(16).hex()
-            self.blind_spots, self.settings = BlindSpots([], [], [], [], {}, {}), Settings((), parts)
+            files = {names.UNKNOWN_CODE: os.urandom(8).hex()}
+        self.digests = Digests(parts, self._defaults, files)
+
+    def _follow_reach(self) -> dict[str, str]:
+        """Set the attributes that count only what the code can reach, and return `files` for `Digests`."""
+        parts = self._parts
+        self._reach = reach = reach_of(self._root, parts.functions, parts.scope)
+        read = _read_variables(parts, reach)
+        steady = [part for part in read if not part.is_changed_by(parts.changes)]
+        self.settings = Settings(steady, parts)
+        self.uncompared = [part for part in read if has_uncompared_data(part, parts)]
+        self.reads_times = not _TIMES.isdisjoint(reach.words)
+        self.paths = named_files.paths_in_globals(reach, parts.found)
+        # Any other function opens its files during the call, where that is seen.
+        loaders = [
+            one for one in reach.functions if one.__code__ in self.wrapped or stores_something(one.__code__)
+        ]
+        self.file_names = named_files.file_names_among(named_files.texts_in(reach.functions, read))
+        self.file_names += self.files_in_folders(loaders)
+        held = (attributes_of(one) for part in read for one in part.objects if is_a(one, ModuleType))
+        as_values = (module_name(one.get("__name__")) for one in held if parts.scope.has_globals(one))
+        inside = (name for function in reach.functions for name in modules_imported_by(function))
+        self.modules = files_of_modules([*as_values, *inside], parts.scope)
+        files = {f"the module {name}": digest_of_module(name, file) for name, file in self.modules.items()}
+        for part in steady:
+            sources = [(source_of(one), one) for one in opaque_objects_in(part, parts)]
+            if digests := [digest_of_source_file(file, one) for file, one in sources if file]:
+                files[f"the file of {part.name}"] = digest_of_texts(digests)
+        return files
+
+    def files_in_folders(self, functions: list[FunctionType] | None = None) -> list[str]:
+        """Return the files that the strings of some functions, or of all, name together with a folder."""
+        functions = self._reach.functions if functions is None else functions
+        words = {word for function in functions for word in function.__code__.co_names}
+        variables = [
+            one for one in _read_variables(self._parts, self._reach) if one.variable.words[-1] in words
+        ]
+        return named_files.files_in_folders(named_files.texts_in(functions, variables), functions, self.paths)
+
+    @cached_property
+    def objects(self) -> list[object]:
+        """The objects that its variables hold at any depth, apart from plain collections."""
+        return [one for part in [*self._parts.found, *self._parts.replaced] for one in part.objects]
+
+    @cached_property
+    def wrapped(self) -> set[CodeType]:
+        """The code of its helpers that have a decorator, such as `functools.cache`."""
+        inner = (attributes_of(one).get("__wrapped__") for one in [*self.objects, *self._parts.functions])
+        return {one.__code__ for one in inner if type(one) is FunctionType and one not in self.scope.layers}
 
     @cached_property
     def definitions(self) -> set[str]:
-        """The names of those `parts` that are functions or classes."""
+        """The names of those parts that are functions or classes."""
         return {part.name for part in self._parts.found if part.kind is Kind.DEFINITION}
 
     @cached_property
     def same_in_each_process(self) -> dict[str, str]:
-        """The digests of the parts that must be equal in all processes. Only a function in a pool needs them."""
-        return _same_in_each_process(self._parts)
+        """The digests of the parts that must be equal in all processes which have imported the same program.
 
-    @property
-    def earlier(self) -> EarlierCode:
+        The instance of a method is left out because it travels with each call, and so is whatever calls change. Whether
+        a lazy import is still lazy depends on what else the process has done.
+        """
+        parts = self._parts
+        varying = {
+            part.name
+            for part in parts.found
+            if part.is_of_instance or part.is_changed_by(parts.changes) or part.variable.is_unloaded
+        }
+        return digests_by_name(part for part in parts.found if part.name not in varying)
+
+    # What earlier releases saw
+
+    def take_earlier_digests(self) -> None:
+        """Take them before a call can change a global, unless that would be slow or would load a library."""
+        found = self._parts.found
+        if sum(part.size for part in found) < _LARGE and not self.scope.has_met_unloaded:
+            _ = self.digests_in_0_9_0, self.in_0_4_0
+
+    @cached_property
+    def _parts_in_0_9_0(self) -> Parts:
+        return parts_of_function(PartsOf090, self._root, self._defaults.values(), self._blanks)
+
+    @cached_property
+    def digests_in_0_9_0(self) -> Digests:
+        """As the releases from 0.5.0 to 0.9.0 took them."""
+        return Digests(self._parts_in_0_9_0, self._defaults, {})
+
+    @cached_property
+    def uncompared_in_0_9_0(self) -> list[Part]:
+        """What `uncompared` was in those releases."""
+        parts = self._parts_in_0_9_0
+        return [part for part in _read_variables(parts, self._reach) if has_uncompared_data(part, parts)]
+
+    def new_since_0_9_0(self) -> list[str]:
+        """Return the modules and the functions that count now, and that those releases did not see."""
+        earlier = self.digests_in_0_9_0.parts
+        functions = sorted(name for name in self.definitions if name not in earlier)
+        return [*(f"the module {name}" for name in self.modules), *functions]
+
+    @cached_property
+    def in_0_4_0(self) -> EarlierCode:
         """The same code as 0.4.0 saw it."""
-        self._earlier = self._earlier or EarlierCode(self._root)
-        return self._earlier
-
-    def _follow_reach(self, root: object, parts: Parts) -> None:
-        """Set the attributes that count only what the code can reach, and not every attribute of its objects."""
-        reach = reach_of(root, parts.functions, parts.scope)
-        self.paths = _paths_with_names(reach, parts.found)
-        self.blind_spots = blind_spots_of(parts, reach)
-        read = (part for part in parts.found if is_read(part, reach))
-        self.settings = Settings((part for part in read if not part.is_changed_by(parts.changes)), parts)
+        return EarlierCode(self._root)
 
 
-def same_in_each_process(function: object) -> dict[str, str]:
-    """Return those of `Code.parts` that must be equal in all processes which have imported the same program.
-
-    The instance of a method is left out because it travels with each call, and so is whatever calls change.
-    """
-    return _same_in_each_process(parts_of_function(function, (), {}))
-
-
-def _same_in_each_process(parts: Parts) -> dict[str, str]:
-    varying = {part.name for part in parts.found if part.is_of_instance or part.is_changed_by(parts.changes)}
-    return digests_by_name(part for part in parts.found if part.name not in varying)
-
-
-def changes_by(functions: Iterable[object]) -> Changes:
-    """Return what some functions and their helpers change."""
-    return Changes(code for function in functions for code in Parts(function).own_code)
+def _read_variables(parts: Parts, reach: Reach) -> list[Part]:
+    """Return the parts that are variables which the program sets, and which the code names."""
+    variables: Iterable[Part] = (part for part in parts.found if part.variable.read_again is not None)
+    return [
+        part
+        for part in variables
+        if part.variable.words and (part.kind is Kind.VARIABLE or part.variable.words[-1] in reach.words)
+    ]
 
 
 def _is_data_of_instance(part: Part, parts: Parts) -> bool:
     """Whether a part is the instance, or one of its attributes that is no client, logger or the like."""
     return part.kind is Kind.INSTANCE or (part.kind is Kind.ATTRIBUTE and not parts.is_opaque(part))
-
-
-def _paths_with_names(reach: Reach, parts: list[Part]) -> dict[str, str]:
-    holders = {id(one): part.name for part in reversed(parts) for one in part.objects if is_a(one, Path)}
-    found = {
-        text: holders.get(id(held), "a global") for path, held in reach.paths for text in paths_among([path])
-    }
-    return dict(sorted(found.items()))

@@ -14,12 +14,11 @@ from typing import Any
 from durable_queue._cache.code.instructions import steps_of
 from durable_queue._cache.code.labels import LongLabel
 from durable_queue._cache.code.library_names import module_in_digests
-from durable_queue._cache.code.scope import Scope
+from durable_queue._cache.code.scope import Scope, Unloaded
 from durable_queue._cache.code.variables import Variable, variables_of
 from durable_queue._core.util.objects import (
     attributes_of,
     body_of,
-    imported,
     inherited,
     is_a,
     lineage_of,
@@ -94,10 +93,10 @@ def default_of(parameter: str, value: object) -> Variable:
     return Variable((f"the default of {parameter}",), value)
 
 
-def named_in(annotation: object, modules: Iterable[Mapping[str, Any]]) -> tuple[Any, ...]:
+def named_in(annotation: object, modules: Iterable[Mapping[str, Any]], scope: Scope) -> tuple[Any, ...]:
     """Return the globals of some modules that an annotation names, if it is written as a string."""
     words = re.findall(r"\w+", annotation) if type(annotation) is str else []
-    return tuple(imported(names[word]) for word in words for names in modules if word in names)
+    return tuple(scope.global_in(names, word) for word in words for names in modules if word in names)
 
 
 def marks_of(function: FunctionType) -> tuple[object, ...]:
@@ -134,12 +133,21 @@ def members_of(kind: type) -> list[tuple[str, Any]]:
 def annotations_of(owner: Any, modules: Collection[Mapping[str, Any]], scope: Scope) -> tuple[Any, ...]:
     """Return each annotation of a function or a class, with the globals of `modules` that it names."""
     try:
-        annotations = get_annotations(owner, format=Format.FORWARDREF)
+        as_text = _names_unloaded(owner, scope)
+        annotations = get_annotations(owner, format=Format.STRING if as_text else Format.FORWARDREF)
     except Exception:  # noqa: BLE001 - an annotation is any expression
         annotations = {}
     items = annotations.items() if is_a(annotations, dict) else ()
     return tuple(
-        (name, annotation, named_in(annotation, modules))
+        (name, annotation, named_in(annotation, modules, scope))
         for name, annotation in items
         if scope.with_results or name != "return"
     )
+
+
+def _names_unloaded(owner: Any, scope: Scope) -> bool:
+    """Whether evaluating the annotations of a function or a class would load a library."""
+    if type(annotate := getattr(owner, "__annotate__", None)) is not FunctionType:
+        return False
+    names = annotate.__globals__
+    return any(type(scope.global_in(names, name)) is Unloaded for name in annotate.__code__.co_names)

@@ -1,7 +1,8 @@
-"""The digests that release 0.4.0 has stored, one for each function.
+"""The digests that earlier releases have stored.
 
-They must stay the same, byte for byte. Otherwise an upgrade would repeat cached calls. The subclasses here leave out
-whatever that release did not look at. The few differences within a loop are branches on `Scope.as_in_0_4_0`.
+They must stay the same, byte for byte. Otherwise an upgrade would repeat cached calls. Release 0.4.0 had one digest for
+each function, and the subclasses here leave out whatever it did not look at. The few differences within a loop are
+branches on `Scope.as_in_0_4_0`.
 """
 
 import os
@@ -20,6 +21,7 @@ from durable_queue._cache.code.definitions import (
     members_of,
 )
 from durable_queue._cache.code.library_names import module_in_digests
+from durable_queue._cache.code.parts import Parts
 from durable_queue._cache.code.reach import reach_of
 from durable_queue._cache.code.scope import Scope
 from durable_queue._cache.code.values import Describer, is_setting
@@ -30,7 +32,17 @@ from durable_queue._core.util.held_paths import paths_among
 from durable_queue._core.util.objects import is_a, lineage_of, module_of, module_of_function, name_of
 
 
-class _EarlierScope(Scope):
+class _LoadingScope(Scope):
+    loads_libraries = True
+
+
+class PartsOf090(Parts):
+    """The parts as the releases from 0.5.0 to 0.9.0 saw them. Those carried out every lazy import."""
+
+    _scope_class = _LoadingScope
+
+
+class _EarlierScope(_LoadingScope):
     """Only the modules of the function and of its instance counted."""
 
     as_in_0_4_0 = True
@@ -127,7 +139,7 @@ def _variables_of(function: FunctionType, scope: Scope) -> Iterator[object]:
         if variable is None:
             yield all_globals_of(function, scope)
             continue
-        whole, value = look_up(function, use), variable.value
+        whole, value = look_up(function, use, scope), variable.value
         is_setting_of_module = is_a(whole, ModuleType) and not (callable(value) or is_a(value, ModuleType))
         values.append((whole, value) if is_setting_of_module else value)
         yield use.name, values[-1]

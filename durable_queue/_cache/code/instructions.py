@@ -13,6 +13,8 @@ JUMPS = {*dis.hasjrel, *dis.hasjabs}
 LOADS_GLOBAL = {"LOAD_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
 LOADS_CELL = {"LOAD_DEREF", "LOAD_FROM_DICT_OR_DEREF"}
 LOADS_ATTRIBUTE = {"LOAD_ATTR"}
+ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
+"""The methods that add to a collection, and tell nothing of it."""
 
 
 class Use(NamedTuple):

@@ -3,6 +3,7 @@
 import os
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
 from importlib.util import find_spec
 from pathlib import PurePath
@@ -10,11 +11,13 @@ from types import FunctionType, MethodType
 from typing import Any
 
 from durable_queue._cache.code.closures import cells_of
+from durable_queue._cache.code.lazy_names import lazy_target
 from durable_queue._cache.code.library_names import OUR_PACKAGES
 from durable_queue._core.functions.methods import BoundTaskMethod, TaskMethod
 from durable_queue._core.util.loaded_modules import file_name_of
 from durable_queue._core.util.objects import (
     attributes_of,
+    imported,
     inherited,
     is_a,
     is_compiled,
@@ -26,6 +29,13 @@ from durable_queue._core.util.objects import (
 
 _FOLDERS_OF_LIBRARIES = {"site-packages", "dist-packages"}
 _STANDARD_LIBRARY = PurePath(getattr(os, "__file__", "")).parent
+
+
+class Unloaded:
+    """Stands for a lazy import that is not carried out. It counts by the name that it imports."""
+
+    def __init__(self, target: str) -> None:
+        self.target = target
 
 
 class Scope:
@@ -40,10 +50,13 @@ class Scope:
         layers: the function and the functions that its decorators have wrapped around it.
         instance: the instance of a method, or the object that is called; otherwise None.
         has_bytecode: False if the function was compiled to machine code.
-        as_in_0_4_0: True only for the subclass in `earlier_releases`.
+        has_met_unloaded: whether `global_in` has returned an `Unloaded`.
+        follows_namespaces: whether a folder of the user's without ``__init__.py`` counts as the user's package.
+        loads_libraries: whether the lazy import of a library is carried out.
+        as_in_0_4_0: True only for a subclass in `earlier_releases`.
     """
 
-    as_in_0_4_0 = False
+    has_met_unloaded = follows_namespaces = loads_libraries = as_in_0_4_0 = False
 
     def __init__(self, root: object, *, with_results: bool = True) -> None:
         self.with_results = with_results
@@ -68,11 +81,27 @@ class Scope:
     def has_globals(self, names: Mapping[str, Any]) -> bool:
         """Whether the code of the module with these globals counts."""
         module = module_name(names.get("__name__"))
+        if self.follows_namespaces and "__path__" in names and names.get("__file__") is None:
+            return self.would_import(module)
         return module in self if module in sys.modules else self._has(module, names.get("__file__"))
+
+    def global_in(self, names: Mapping[str, Any], name: str) -> Any:
+        """Return the value of a global. A lazy import is carried out only if it is of the user's own code."""
+        target = None if self.loads_libraries else lazy_target(names, name)
+        if target is None:
+            return imported(names.get(name))
+        if self.would_import(target):
+            # The import may be optional, and raises again where it is used.
+            with suppress(ImportError):
+                return imported(names.get(name))
+        self.has_met_unloaded = True
+        return Unloaded(target)
 
     def would_import(self, module: str) -> bool:
         """Whether an import of this module would give code that counts. Nothing is imported."""
         package = module.partition(".")[0]
+        if package in sys.modules and file_name_of(sys.modules[package]) is not None:
+            return package in self
         try:
             spec = find_spec(package)
         except ImportError, ValueError:

@@ -1,12 +1,11 @@
 """Notices that the program has changed a setting after the cache took its digest.
 
-A setting is a variable that a cached function reads, and that no task changes. Settings are compared for every call,
+A setting is a variable that a cached function reads, and does not change itself. Settings are compared for every call,
 so a large one is only checked for being the same object.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
-from durable_queue._cache.code.changes import Changes
 from durable_queue._cache.code.parts import Part, Parts
 from durable_queue._core.util.json_text import SCALARS
 
@@ -59,20 +58,12 @@ class Settings:
             self._running.remove(call)
             self._has_returned |= has_returned
 
-    def differences(self, changed_by_tasks: Callable[[], Changes]) -> list[Part]:
-        """Return the settings that have another value now.
-
-        Args:
-            changed_by_tasks: returns what the code of any task changes. It is asked only after a difference.
-        """
-        if not (self._watched and self._compare()):
-            return []
-        changed = changed_by_tasks()
-        self._watched = [one for one in self._watched if not one.part.is_changed_by(changed)]
+    def differences(self) -> list[Part]:
+        """Return the settings that have another value now."""
+        self._compare()
         return [one.part for one in self._watched if one.differs]
 
-    def _compare(self) -> bool:
-        """Look at each setting, and return whether any differs."""
+    def _compare(self) -> None:
         for setting in list(self._watched):
             part = setting.part
             try:
@@ -86,7 +77,6 @@ class Settings:
             if differs and is_same_object and not setting.differs and self._may_be_changed_by_call(part):
                 self._forget(part.variable.words)
             setting.value, setting.differs = value, differs
-        return any(setting.differs for setting in self._watched)
 
     def _may_be_changed_by_call(self, part: Part) -> bool:
         return bool(self._running) and (

@@ -39,7 +39,7 @@ from durable_queue._cache.code.definitions import (
 )
 from durable_queue._cache.code.labels import PIECE, LongLabel, length_of, repr_in_pieces, text_in_pieces
 from durable_queue._cache.code.library_names import later_fields, without_later_members
-from durable_queue._cache.code.scope import Scope
+from durable_queue._cache.code.scope import Scope, Unloaded
 from durable_queue._core.functions.calls import Declaration
 from durable_queue._core.util.objects import (
     attributes_of,
@@ -135,6 +135,8 @@ class Describer:
             return describe_class(value, self._scope)
         if is_a(value, ModuleType):
             return f"module {module_name(attributes_of(value).get('__name__'))}", ()
+        if kind is Unloaded:
+            return f"module {value.target}", ()
         if is_a(value, Declaration):
             return "task", (self._version_of(value),)
         if kind is frozenset or kind is UnionType:
@@ -205,7 +207,8 @@ class Describer:
             if is_a(value, kind):
                 parts = tuple(getattr(value, name, None) for name in names)
                 texts = (text for part in parts for text in (part if type(part) is tuple else (part,)))
-                return "annotation", (parts, *(named_in(text, self._scope.homes.values()) for text in texts))
+                named = (named_in(text, self._scope.homes.values(), self._scope) for text in texts)
+                return "annotation", (parts, *named)
         if callable(value) and type(name := inherited(type(value), "__name__")) is GetSetDescriptorType:
             # A function that is written in C, such as those of numpy.
             return "callable", (name.__get__(value),)

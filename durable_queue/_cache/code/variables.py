@@ -1,6 +1,7 @@
 """The values that a function reads from its globals, its closure and the environment."""
 
 import os
+import sys
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -8,8 +9,8 @@ from types import FunctionType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple
 
 from durable_queue._cache.code.closures import cells_of
-from durable_queue._cache.code.instructions import Use, texts_of, uses_of, words_of
-from durable_queue._cache.code.scope import Scope
+from durable_queue._cache.code.instructions import ONLY_ADD, Use, texts_of, uses_of, words_of
+from durable_queue._cache.code.scope import Scope, Unloaded
 from durable_queue._core.util.objects import (
     attributes_of,
     imported,
@@ -22,7 +23,6 @@ from durable_queue._core.util.objects import (
 
 _COLLECTIONS = (list, set, dict, deque, Counter, defaultdict, OrderedDict)
 _USE_ENVIRONMENT = {"environ", "getenv"}
-_ONLY_ADD = {"append", "appendleft", "extend", "add", "update"}
 
 Place = tuple[int, str]
 
@@ -51,6 +51,11 @@ class Variable(NamedTuple):
         return id(self.owner), self.name
 
     @property
+    def is_unloaded(self) -> bool:
+        """Whether it is the lazy import of a library."""
+        return type(self.value) is Unloaded
+
+    @property
     def name(self) -> str:
         """The expression for it."""
         return ".".join(self.words) + ("" if self.key is None else f"[{self.key!r}]")
@@ -61,8 +66,8 @@ def variables_of(function: FunctionType, scope: Scope) -> Iterator[Variable]:
     values = []
     for use, variable in reads_of(function, scope):
         if variable is None:
-            found = all_globals_of(function, scope)
-            yield from (Variable((name,), imported(value)) for name, value in found)
+            for name, _ in all_globals_of(function, scope):
+                yield Variable((name,), scope.global_in(function.__globals__, name))
         else:
             values.append(variable.value)
             # What a decorator calls the function in its closure says nothing to the user.
@@ -100,13 +105,13 @@ def reads_of(function: FunctionType, scope: Scope) -> Iterator[tuple[Use, Variab
             yield use, None
 
 
-def look_up(function: FunctionType, use: Use) -> object:
+def look_up(function: FunctionType, use: Use, scope: Scope) -> object:
     """Return the whole value of the global or the closure variable that a use names."""
     if not use.is_global:
         return cells_of(function).get(use.name)
     if use.name == "__name__":
         return module_of_function(function)
-    return imported(function.__globals__.get(use.name))
+    return scope.global_in(function.__globals__, use.name)
 
 
 def all_globals_of(function: FunctionType, scope: Scope) -> tuple[tuple[str, object], ...]:
@@ -129,17 +134,23 @@ def _read(function: FunctionType, use: Use, scope: Scope) -> Variable:
 
     ``options.size`` and ``options["size"]`` see one option, so another flag on the command line repeats nothing.
     """
-    value: Any = look_up(function, use)
+    value: Any = look_up(function, use, scope)
     words, rest, key = [use.name], list(use.attributes), None
     library = value if scope.as_in_0_4_0 and is_a(value, ModuleType) else None
-    while rest:
+    while rest and type(value) is not Unloaded:
         is_library = is_a(value, ModuleType) and not scope.has_globals(attributes_of(value))
         if is_library and library is None and not scope.as_in_0_4_0:
             library = value
+        if is_a(value, ModuleType) and not is_library:
+            _load_submodule(value, rest[0])
         if not _holds(value, rest[0], is_library=is_library):
             break
         words.append(rest.pop(0))
-        value = imported(attributes_of(value)[words[-1]])
+        names = attributes_of(value)
+        is_own_module = is_a(value, ModuleType) and not is_library
+        value = scope.global_in(names, words[-1]) if is_own_module else imported(names[words[-1]])
+    if type(value) is Unloaded:
+        return Variable(tuple(words), value)
     if _is_tally(value, rest, use):
         return Variable(tuple(words), type(value))
     is_dict = type(value) is dict or (is_a(value, frozendict) and not scope.as_in_0_4_0)
@@ -157,6 +168,12 @@ def _read(function: FunctionType, use: Use, scope: Scope) -> Variable:
     return Variable(tuple(words), value, key)
 
 
+def _load_submodule(package: ModuleType, name: str) -> None:
+    """Carry out the second half of ``lazy import package.name``, which waits for the first use of that attribute."""
+    if f"{attributes_of(package).get('__name__')}.{name}" in sys.lazy_modules:
+        getattr(package, name, None)
+
+
 def _is_tally(value: Any, attributes: list[str], use: Use) -> bool:
     """Whether this use only adds to a value and learns nothing of it, as when a function counts its own calls.
 
@@ -164,7 +181,7 @@ def _is_tally(value: Any, attributes: list[str], use: Use) -> bool:
     """
     kind = type(value)
     if attributes:
-        return attributes[0] in _ONLY_ADD and any(kind is one for one in _COLLECTIONS)
+        return attributes[0] in ONLY_ADD and any(kind is one for one in _COLLECTIONS)
     has_every_key = kind is Counter or (kind is defaultdict and value.default_factory is int)
     return use.is_updated and not use.attributes and (has_every_key or kind is int or kind is float)
 

@@ -27,7 +27,7 @@ class Walk:
         seed: what each digest begins with.
     """
 
-    _describer_class = Describer
+    _describer_class: type[Describer] = Describer
 
     def __init__(self, scope: Scope, seed: bytes = b"") -> None:
         self.scope = scope

@@ -1,6 +1,6 @@
 """What the engine asks of the cache of results. `durable_queue._cache` implements it."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
 from durable_queue._core.engine.handlers.backend import HandlerReturn
@@ -38,6 +38,9 @@ class CachedAttempt(Protocol):
 
     async def look_before(self) -> None:
         """Look at the files of a call that will not go through `call_watched`."""
+
+    def observe(self, sharing: Sequence[CachedAttempt | None]) -> None:
+        """Record what the call reads, for all attempts that share it. The call follows at once, in this context."""
 
     def call_watched(self, call: Callable[[], Any], is_result: Callable[[Any], bool]) -> Any:
         """Call the function in this thread, and look at its files before and after."""
@@ -83,9 +86,6 @@ class Cache(Protocol):
 
     def begin_attempt(self, may_start: Callable[[], bool]) -> CachedAttempt:
         """Return its part in a new attempt. `may_start` tells whether that attempt may still call its function."""
-
-    async def watch_returned_files(self, task: StoredTask, arguments: object) -> Callable[[], None] | None:
-        """Return what to call after a handler whose own files the cache does not watch; or None."""
 
     async def remember_completed(self, tx: Transaction, task: StoredTask, *, has_new_tasks: bool) -> None:
         """Put the entry into a transaction that concludes a task without an attempt."""

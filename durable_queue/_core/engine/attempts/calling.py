@@ -3,10 +3,11 @@
 import asyncio
 import concurrent.futures
 import inspect
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Any
 
+from durable_queue._core.engine.attempts.cache_seam import CachedAttempt
 from durable_queue._core.engine.attempts.stopping import Stoppable
 from durable_queue._core.engine.handlers.context import call_handler
 from durable_queue._core.engine.handlers.middleware import await_inside, call_inside
@@ -34,12 +35,14 @@ class HandlerCall(Stoppable):
             )
         call: Callable[[], Any] = partial(call_handler, handler, instance, self._backend)
         middleware = self._services.drafter.hooks.middleware_for(self.task)
+        if self.cached is not None and self.cached.watches_files:
+            self.cached.observe(self._cached_of_call())
+            if self._has_own_thread(task_type):
+                call = partial(self.cached.call_watched, call, self._is_result)
         if task_type.is_plain:
             self.is_in_thread = True
             if middleware:
                 call = partial(call_inside, middleware, self._backend, partial(self._call_to_end, call))
-            elif self.cached is not None and self.cached.watches_files and self._has_own_thread(task_type):
-                call = partial(self.cached.call_watched, call, self._is_result)
             # To hear of the start costs a switch to the loop's thread and back, so ask only if something depends on it.
             is_timed = self._start is not None or task_type.timeout is not None
             value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)
@@ -50,6 +53,10 @@ class HandlerCall(Stoppable):
                 return await await_inside(middleware, self._backend, partial(self._await_to_end, call))
             value = await call()
         return await self._resolve(value) if value is not None and inspect.isawaitable(value) else value
+
+    def _cached_of_call(self) -> Sequence[CachedAttempt | None]:
+        """Return the cache's part of each attempt that the call serves."""
+        return [self.cached]
 
     def _on_handler_start(self) -> None:
         """Count the start for the rates, and arm the timeout; a thread may get here a while after the claim."""

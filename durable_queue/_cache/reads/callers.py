@@ -1,0 +1,152 @@
+"""Tells from the stack who has caused an event: the user's code, a library, or Python for its own purposes."""
+
+import sys
+from collections.abc import Iterator, Sequence
+from types import CodeType, FrameType, FunctionType
+from typing import Literal
+
+from durable_queue._cache.code.changes import stores_something
+from durable_queue._cache.code.code import Code
+from durable_queue._cache.code.library_names import OUR_PACKAGES
+from durable_queue._cache.code.reach import CONSTRUCTORS
+from durable_queue._core.util.objects import attributes_of, is_standard, module_name
+
+_Author = Literal["user", "library", "python"]
+
+_PASS_NAMES_ON = {
+    "pathlib",
+    "os",
+    "genericpath",
+    "glob",
+    "configparser",
+    "concurrent",
+    "threading",
+    "asyncio",
+}
+"""These modules open only what their caller has named."""
+
+_READ_SOURCE = {"linecache", "importlib.metadata"}
+"""What these modules read is no input. A logged traceback, for example, reads the script."""
+
+IMPORTER = "importlib._bootstrap_external"
+
+
+class Function:
+    """What all observations of one cached function share.
+
+    Args:
+        name: that of its task type.
+        codes: that of the function, followed by those of the classes of its arguments.
+
+    Attributes:
+        bytecode: that of the user's functions which it may call.
+        modules: the files of the modules that its digest covers as a whole.
+        reached: the ids of its functions' code and of the objects in its globals.
+    """
+
+    def __init__(self, name: str, codes: Sequence[Code]) -> None:
+        self.name, self.scope = name, codes[0].scope
+        # The codes keep the objects alive whose ids are used.
+        self._codes = codes
+        self.bytecode = [function.__code__ for code in codes for function in code.functions]
+        self.modules = {file for code in codes for file in code.modules.values()}
+        self.reached = {id(one) for one in self.bytecode} | {
+            id(one) for code in codes for one in code.objects
+        }
+        self._wrapped = {one for code in codes for one in code.wrapped}
+        self._layers = {layer.__code__ for layer in self.scope.layers}
+
+    def is_library(self, module: str) -> bool:
+        """Whether the module with this name is an installed library."""
+        is_ours = module.partition(".")[0] in OUR_PACKAGES
+        return not (is_ours or is_standard(module) or module in self.scope)
+
+    def author_of(self, frame: FrameType) -> _Author:
+        """Return who has written the code of a frame. This library counts as a part of Python."""
+        if self.scope.has_globals(frame.f_globals):
+            return "user"
+        return "library" if self.is_library(module_of_frame(frame)) else "python"
+
+    def is_decorated(self, frame: FrameType) -> bool:
+        """Whether a frame is that of a helper with a decorator. `functools.cache` has no frame of its own."""
+        code = frame.f_code
+        if code in self._wrapped or code in self._layers:
+            return code in self._wrapped
+        wrapped = attributes_of(frame.f_globals.get(code.co_name)).get("__wrapped__")
+        return type(wrapped) is FunctionType and wrapped.__code__ is code
+
+
+class Callers:
+    """The frames of one event, from the innermost one to the cached function.
+
+    Args:
+        function: that function.
+        frame: the innermost one.
+    """
+
+    def __init__(self, function: Function, frame: FrameType | None) -> None:
+        self._function = function
+        self.frames: list[FrameType] = []
+        while frame is not None and not _is_outside_call(frame):
+            self.frames.append(frame)
+            frame = frame.f_back
+        self._authors = list(map(function.author_of, self.frames))
+        self.modules = list(map(module_of_frame, self.frames))
+
+    @property
+    def is_named_by_user(self) -> bool:
+        """Whether the user's own code has given the name of the file."""
+        for module, author in zip(self.modules, self._authors, strict=True):
+            if author == "user" or module.partition(".")[0] not in _PASS_NAMES_ON:
+                return author == "user"
+        return True
+
+    @property
+    def is_for_python(self) -> bool:
+        """Whether Python reads source code to show it, or a library is being imported."""
+        is_in_import = any(
+            frame.f_code.co_name == "<module>" and author != "user"
+            for frame, author in zip(self.frames, self._authors, strict=True)
+        )
+        return is_in_import or not _READ_SOURCE.isdisjoint(self.modules)
+
+    @property
+    def is_by_library(self) -> bool:
+        """Whether a library has caused the event, perhaps through the standard library."""
+        return next((author for author in self._authors if author != "python"), None) == "library"
+
+    def code_of_user(self) -> Iterator[CodeType]:
+        """Yield the code of the user's frames."""
+        return (
+            frame.f_code for frame, author in zip(self.frames, self._authors, strict=True) if author == "user"
+        )
+
+    def keepers(self) -> Iterator[tuple[object, str]]:
+        """Yield whatever may keep what is being read for a later call, each with the file of its code."""
+        has_object = False
+        for frame, author, module in zip(self.frames, self._authors, self.modules, strict=True):
+            code = frame.f_code
+            if module == IMPORTER or (code.co_name == "<module>" and module in sys.modules):
+                yield sys, code.co_filename
+            elif self._function.is_decorated(frame) and author != "python":
+                yield code, code.co_filename
+            elif author == "user":
+                if code.co_name not in CONSTRUCTORS and stores_something(code):
+                    yield code, code.co_filename
+            elif code.co_varnames[:1] == ("self",) and (author == "library" or module == "functools"):
+                # The innermost object does the loading. One further out matters if other functions reach it.
+                owner = frame.f_locals.get("self")
+                if not has_object or id(owner) in self._function.reached:
+                    yield owner, code.co_filename
+                has_object = True
+
+
+def module_of_frame(frame: FrameType) -> str:
+    """Return the name of the module whose code a frame runs."""
+    return module_name(frame.f_globals.get("__name__"))
+
+
+def _is_outside_call(frame: FrameType) -> bool:
+    return module_of_frame(frame).startswith(("durable_queue._core.engine.attempts.", "asyncio.events")) or (
+        frame.f_code.co_name == "call_handler"
+    )

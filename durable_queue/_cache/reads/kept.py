@@ -1,0 +1,75 @@
+"""The files that a call may use without opening them, because an earlier call in this process has loaded them.
+
+Only a *keeper* can hand a file on: a helper with a decorator such as `functools.cache`, a function that stores
+something outside itself, an import, or an object of a library, such as a Jinja environment. A file that was read with
+no keeper on the stack concerns only its own call.
+
+The rule: a call inherits what was read through a keeper that is still alive, if its function has done that reading or
+can reach that keeper. It does not inherit a file whose name comes from an argument that the call does not have.
+"""
+
+import threading
+import weakref
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from durable_queue._cache.reads.callers import Function
+from durable_queue._cache.reads.read import ASKED, Read
+from durable_queue._cache.reads.words import Name, Words, varying_patterns
+
+_MOST_KEPT = 1000
+"""A queue may run for months. The reads that were inherited least recently are dropped first."""
+
+_MOST_INHERITED = 100
+"""A keeper with more files that no argument explains is likely to keep none, and each result would list them all."""
+
+
+class _Kept(NamedTuple):
+    read: Read
+    name: Name
+    function: str
+    keeper: weakref.ref[object]
+    file_of_keeper: str
+
+    def concerns(self, function: Function) -> bool:
+        is_reached = id(self.keeper()) in function.reached or self.file_of_keeper in function.modules
+        return is_reached or self.function == function.name
+
+
+_kept: dict[tuple[object, ...], _Kept] = {}
+_lock = threading.Lock()
+
+
+def keep(read: Read, name: Name, function: Function, keepers: Iterable[tuple[object, str]]) -> None:
+    """Note a read of a call that still runs. Another call may already be using what it has loaded."""
+    with _lock:
+        for keeper, file in keepers:
+            key = id(keeper), file, read.key
+            # A keeper that only asks for the time of a file may go on using what it has read before.
+            if read.how is ASKED and key in _kept and _kept[key].keeper() is keeper:
+                continue
+            with suppress(TypeError):  # Not every object takes a weak reference.
+                _kept[key] = _Kept(read, name, function.name, weakref.ref(keeper), file)
+        while len(_kept) > _MOST_KEPT:
+            del _kept[next(iter(_kept))]
+
+
+def inherited_by(function: Function, get_words: Callable[[], Words]) -> list[Read]:
+    """Return the reads that a call inherits. This does not look at the disk."""
+    if not _kept:
+        return []
+    with _lock:
+        for key in [key for key, one in _kept.items() if one.keeper() is None or one.read.is_written]:
+            del _kept[key]
+        if not (candidates := {key: one for key, one in _kept.items() if one.concerns(function)}):
+            return []
+        words, varying = get_words().all, varying_patterns(one.name for one in candidates.values())
+        keys = [
+            key
+            for key, one in candidates.items()
+            if one.name.words <= words or one.name.pattern not in varying
+        ]
+        for key in keys[:_MOST_INHERITED]:
+            _kept[key] = _kept.pop(key)
+    return [candidates[key].read for key in keys[:_MOST_INHERITED]]
