@@ -18,6 +18,8 @@ MODULES = (
     "costs",
     "scripts",
     "small_calls",
+    "edits",
+    "hook",
     "short_commands",
     "throughput",
     "flexiq",

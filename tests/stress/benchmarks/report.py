@@ -10,8 +10,9 @@ from tests.stress.benchmarks.measuring import Row, Table
 
 def markdown(table: Table) -> str:
     """Return a table for the terminal, with the bound of each row and whether it is met."""
-    grid = _grid(["measure", "ours", "against", "ratio", "asked", "met"], map(_cells, table.rows))
-    return "\n\n".join(filter(None, [f"### {table.title}", grid, "\n".join(table.notes)]))
+    headings = ["measure", "ours", "against", "ratio", "asked", "met"]
+    rows = grid(headings, map(_cells, table.rows)) if table.rows else ""
+    return "\n\n".join(filter(None, [f"### {table.title}", rows, "\n".join(table.notes)]))
 
 
 def published(rows: Iterable[Row]) -> str:
@@ -21,9 +22,9 @@ def published(rows: Iterable[Row]) -> str:
         text = row.against if row.ratio is None else f"{row.against} ({_ratio(row)})"
         comparisons.setdefault((row.measure, row.ours), []).append(text)
     if not any(map(any, comparisons.values())):
-        return _grid(["measure", "durable_queue"], map(list, comparisons))
+        return grid(["measure", "durable_queue"], map(list, comparisons))
     lines = [[*measured, "<br>".join(texts)] for measured, texts in comparisons.items()]
-    return _grid(["measure", "durable_queue", "compared with (ratio)"], lines)
+    return grid(["measure", "durable_queue", "compared with (ratio)"], lines)
 
 
 def origin(machine: Iterable[str]) -> str:
@@ -42,7 +43,8 @@ def summary(tables: Iterable[Table]) -> str:
     return "\n".join([f"{len(asked) - len(unmet)} of {len(asked)} bounds met", *unmet])
 
 
-def _grid(headings: list[str], rows: Iterable[list[str]]) -> str:
+def grid(headings: list[str], rows: Iterable[list[str]]) -> str:
+    """Return a table of any cells."""
     return "\n".join(f"| {' | '.join(cells)} |" for cells in [headings, ["---"] * len(headings), *rows])
 
 
