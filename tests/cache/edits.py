@@ -239,7 +239,7 @@ def function_of(source, *, from_bytecode=False):
 
 def digest_of(source, **options):
     with function_of(source, **options) as function:
-        return Code(function).digest
+        return Code(function).digests.digest
 
 
 def all_digests(*, with_libraries, **options):

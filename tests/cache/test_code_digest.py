@@ -19,7 +19,7 @@ def each(table):
 def check_is_seen(edit):
     before, after = sides(edit)
     with function_of(before) as function:
-        first = Code(function).digest
+        first = Code(function).digests.digest
     assert digest_of(before) == first
     assert digest_of(after) != first
 
@@ -57,10 +57,10 @@ def test_calling_a_function_leaves_its_digest_as_it_is():
     changed = []
     for name, edit in (edits.CODE | edits.VALUES | edits.HARMLESS).items():
         with function_of(sides(edit)[0]) as function:
-            before = Code(function).digest
+            before = Code(function).digests.digest
             for _ in range(20):
                 function()
-            if Code(function).digest != before:
+            if Code(function).digests.digest != before:
                 changed.append(name)
     assert changed == []
 

@@ -13,6 +13,9 @@ from pathlib import Path
 import pytest
 
 from durable_queue import MemoryQueueStorage
+from durable_queue._cache import calls
+from durable_queue._cache.code import code
+from durable_queue._cache.code.earlier_releases import PartsOf090
 from durable_queue._script import lists, marks
 from durable_queue.storage import CacheEntry
 from durable_queue.testing import FAKE_START
@@ -39,7 +42,16 @@ def earlier_marks(monkeypatch):
         monkeypatch.setattr(module, "identity_of", earlier)
 
 
-def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks):
+@pytest.fixture
+def earlier_digests(monkeypatch):
+    """Has the cache store the digests with which it compares an entry of the releases up to 0.9.0."""
+    monkeypatch.setattr(code, "CachedParts", PartsOf090)
+    monkeypatch.setattr(code, "files_of_modules", lambda *_: {})
+    monkeypatch.setattr(calls.CachedCall, "is_refused", False)
+    monkeypatch.setattr(calls, "_spelled_defaults", lambda *_: ())
+
+
+def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks, earlier_digests):
     """S29.20."""
     monkeypatch.syspath_prepend(PINNED)
     file = PINNED / f"{PYTHON}.json"
@@ -54,7 +66,7 @@ def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks):
 
 
 @pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
-def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, earlier_marks, python):
+def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, earlier_marks, earlier_digests, python):
     """S29.20: only the digests of code may change with Python, because `cache="arguments"` needs all others."""
     monkeypatch.syspath_prepend(PINNED)
 
@@ -117,7 +129,7 @@ def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):
 
 @pytest.mark.medium
 @pytest.mark.real_query_timeout
-def test_the_objects_of_the_library_have_the_digests_of_0_9_0(monkeypatch):
+def test_the_objects_of_the_library_have_the_digests_of_0_9_0(monkeypatch, earlier_digests):
     """S29.20: a digest must not change because a class or function of the library has moved."""
     monkeypatch.syspath_prepend(PINNED)
     expected = json.loads((PINNED / "library.json").read_text())

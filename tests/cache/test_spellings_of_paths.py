@@ -5,26 +5,25 @@ import stat
 from itertools import product
 from pathlib import Path
 
-from durable_queue._cache.files import NoFileError, states_of
+from durable_queue._cache.files import NoFileError, state_of
 from tests.helpers.platforms import needs_symlinks
 
 NAMES = ["file", "folder", "to_file", "to_folder", "to_nothing", "loop", "missing", ".", "..", ""]
 
 
-def expected_states_of(paths):
-    [path] = paths
+def expected_state_of(path):
     try:
         found = os.stat(path)  # noqa: PTH116 - a Path would tidy the text
     except FileNotFoundError, NotADirectoryError:
-        return [(path, os.path.realpath(path), None, None)]
+        return path, os.path.realpath(path), None, None
     if not stat.S_ISREG(found.st_mode):
         raise NoFileError
-    return [(path, os.path.realpath(path), found.st_size, found.st_mtime_ns)]
+    return path, os.path.realpath(path), found.st_size, found.st_mtime_ns
 
 
 def answer(look, path):
     try:
-        return look([path])
+        return look(path)[:4]
     except (OSError, ValueError) as error:
         return type(error)
 
@@ -47,4 +46,4 @@ def test_every_spelling_of_a_path_gives_the_state_of_its_real_file(tmp_path, mon
     endings = ["/".join(names) for depth in (1, 2, 3) for names in product(NAMES, repeat=depth)]
 
     for path in map("".join, product(["", f"{here}/", f"/{here}/"], [*endings, "file\0", "folder\0/file"])):
-        assert answer(states_of, path) == answer(expected_states_of, path), path
+        assert answer(state_of, path) == answer(expected_state_of, path), path

@@ -87,7 +87,8 @@ def test_its_files_are_still_compared(upgrade):
     Path("target").unlink()
 
     line = f"ask runs again, because the file in PROMPT has changed.{ADVICE}"
-    assert start() == ("ask ask copy -> SMALL BB 0 SMALL BB 1 6", [line])
+    own = "copy runs again where a file has changed, beginning with target."
+    assert start() == ("ask ask copy -> SMALL BB 0 SMALL BB 1 6", [line, own])
 
 
 def test_by_arguments_a_function_takes_its_entry_and_an_edited_method_does_not(upgrade):

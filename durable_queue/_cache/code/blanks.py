@@ -29,7 +29,9 @@ def parts_of_function(
         defaults: see `Parts`.
         blanks: the variables that earlier functions have found blank, with their values. This function adds to it.
     """
-    parts, stand_ins = kind(root, defaults), {}
+    scope = kind.scope_class(root)
+    scope.blanks = blanks
+    parts, stand_ins = kind(root, defaults, scope=scope), {}
     for part in _filled_by_calls(root, parts):
         place, value = part.variable.place, part.variable.value
         if type(value) in _MAY_BE_BLANK and not value:
@@ -38,7 +40,7 @@ def parts_of_function(
             stand_ins[place] = blanks.get(place)
     if not stand_ins:
         return parts
-    with_stand_ins = kind(root, defaults, stand_ins)
+    with_stand_ins = kind(root, defaults, stand_ins, scope)
     with_stand_ins.replaced = [part for part in parts.found if part.variable.place in stand_ins]
     return with_stand_ins
 

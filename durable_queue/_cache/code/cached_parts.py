@@ -4,47 +4,37 @@
 rules are subclasses.
 """
 
-from decimal import Context
-from functools import partial
-from string.templatelib import Interpolation, Template
-from struct import Struct
+from collections.abc import Callable
+from functools import cached_property, partial
 from typing import Any
 
 from durable_queue._cache.code.definitions import Description
-from durable_queue._cache.code.opaque import address_of, source_of
+from durable_queue._cache.code.opaque import settings_of
 from durable_queue._cache.code.parts import Kind, Parts
+from durable_queue._cache.code.readers import loaded_readers
 from durable_queue._cache.code.scope import Scope
 from durable_queue._cache.code.secrets import HIDDEN, secrets_in_environment, without_secret
 from durable_queue._cache.code.values import Describer
 from durable_queue._cache.code.variables import Variable
-from durable_queue._core.util.objects import is_a, loaded
+from durable_queue._core.util.objects import attributes_of, body_of, is_a, lineage_of
 
 _MOST_KEYS = 100
 """A larger dict holds data and no settings, so its keys are not searched for the names of secrets."""
 
 _LONGEST_LABEL = 10_000
 
-_READ_BY_ATTRIBUTES = {
-    Template: ("strings", "interpolations"),
-    Interpolation: ("value", "expression", "conversion", "format_spec"),
-    Struct: ("format",),
-    Context: ("prec", "rounding", "Emin", "Emax", "capitals", "clamp"),
-}
-"""The attributes that say all about some objects whose other state is a cache or lies in C."""
 
-
-class CachedScope(Scope):
-    """Follows the user's modules through a folder without ``__init__.py`` too."""
-
+class _CachedScope(Scope):
     follows_namespaces = True
 
 
 class _CachedDescriber(Describer):
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        self._images = loaded("PIL.Image.Image")
-        self._hidden = loaded("pydantic.types._SecretBase")
+    def __init__(self, scope: Scope, order: Callable[[object], bytes]) -> None:
+        super().__init__(scope, order)
+        self._readers = loaded_readers()
+        self._readable = tuple(kind for kind, _ in self._readers)
         self._secrets = secrets_in_environment()
+        self._lazy_names: dict[type, list[str]] = {}
 
     def describe(self, value: Any) -> Description:
         label, parts = super().describe(value)
@@ -56,27 +46,35 @@ class _CachedDescriber(Describer):
     def content(self, value: Any) -> Description:
         if type(value) is dict and len(value) <= _MOST_KEYS:
             return "mapping", (tuple(value), tuple(map(without_secret, tuple(value), tuple(value.values()))))
-        for kind, names in _READ_BY_ATTRIBUTES.items():
-            if is_a(value, kind):
-                return "attributes", tuple(getattr(value, name) for name in names)
-        # An image can be closed, and so would count as a client.
-        if is_a(value, self._images) and source_of(value) is None:
-            return value.tobytes(), (value.mode, value.size)
+        if is_a(value, self._readable):
+            return "read", next(read(value) for kind, read in self._readers if is_a(value, kind))
         return super().content(value)
 
     def attributes(self, value: object) -> tuple[Any, ...]:
-        if is_a(value, (*self._hidden, *self._images, *_READ_BY_ATTRIBUTES)):
+        if is_a(value, self._readable):
             return ()
-        if found := super().attributes(value):
-            return tuple((name, without_secret(name, held)) for name, held in found)
-        return address_of(value) if self.is_opaque(value) else ()
+        found = super().attributes(value) or (settings_of(value) if self.is_opaque(value) else ())
+        filled = self._filled_by_calls(value)
+        return tuple((name, without_secret(name, held)) for name, held in found if name not in filled)
+
+    def _filled_by_calls(self, value: object) -> list[str]:
+        """Return the cached properties that were empty when an object was first seen; `blanks` has the reason."""
+        kind, blanks = type(value), self._scope.blanks
+        if kind not in self._lazy_names:
+            members = (member for base in lineage_of(kind) for member in body_of(base).items())
+            self._lazy_names[kind] = [name for name, member in members if is_a(member, cached_property)]
+        for name in self._lazy_names[kind]:
+            if name not in attributes_of(value):
+                # The object is kept, so that no later one gets the same address.
+                blanks[id(value), f".{name}"] = value
+        return [name for name in self._lazy_names[kind] if (id(value), f".{name}") in blanks]
 
 
 class CachedParts(Parts):
-    """A secret does not count. A client's address does, and so do the values in a t-string."""
+    """A secret does not count. A client's address does, and so do the objects that `readers` knows."""
 
+    scope_class = _CachedScope
     _describer_class = _CachedDescriber
-    _scope_class = CachedScope
 
     def _add_variable(self, kind: Kind, variable: Variable) -> None:
         if name := variable.key or (variable.words and variable.words[-1]):

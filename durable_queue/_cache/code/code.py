@@ -31,7 +31,7 @@ from durable_queue._cache.code.parts import (
 from durable_queue._cache.code.reach import Reach, reach_of
 from durable_queue._cache.code.settings import Settings
 from durable_queue._cache.code.variables import Place, Variable
-from durable_queue._core.util.objects import attributes_of, is_a, module_name
+from durable_queue._core.util.objects import attributes_of, is_a, loaded, module_name
 
 logger = logging.getLogger("durable_queue")
 
@@ -81,6 +81,7 @@ class Code:
         functions: those of the user that count.
         paths: each `Path` that the code can read, with the name of the variable that has it.
         file_names: the strings in the code and its globals that may name a file.
+        constants: the strings in the code, and the values of the variables that it does not change.
         modules: by name, the files of the user's modules that count as a whole.
         uncompared: the variables that hold an object whose contents cannot be read.
         reads_times: whether the code asks when a file was changed, so that equal contents are not enough.
@@ -100,6 +101,7 @@ class Code:
         self.functions = list(filter(parts.scope.has_function, parts.functions))
         self.paths: dict[str, str] = {}
         self.file_names: list[str] = []
+        self.constants: list[object] = []
         self.modules: dict[str, str] = {}
         self.uncompared: list[Part] = []
         self.reads_times = False
@@ -120,6 +122,7 @@ class Code:
         read = _read_variables(parts, reach)
         steady = [part for part in read if not part.is_changed_by(parts.changes)]
         self.settings = Settings(steady, parts)
+        self.constants = [*named_files.texts_in(reach.functions, ()), *(one.variable.value for one in steady)]
         self.uncompared = [part for part in read if has_uncompared_data(part, parts)]
         self.reads_times = not _TIMES.isdisjoint(reach.words)
         self.paths = named_files.paths_in_globals(reach, parts.found)
@@ -134,8 +137,13 @@ class Code:
         inside = (name for function in reach.functions for name in modules_imported_by(function))
         self.modules = files_of_modules([*as_values, *inside], parts.scope)
         files = {f"the module {name}": digest_of_module(name, file) for name, file in self.modules.items()}
+        templates = loaded("jinja2.environment.Template")
         for part in steady:
-            sources = [(source_of(one), one) for one in opaque_objects_in(part, parts)]
+            loaded_ones = [
+                *opaque_objects_in(part, parts),
+                *(one for one in part.objects if is_a(one, templates)),
+            ]
+            sources = [(source_of(one), one) for one in loaded_ones]
             if digests := [digest_of_source_file(file, one) for file, one in sources if file]:
                 files[f"the file of {part.name}"] = digest_of_texts(digests)
         return files

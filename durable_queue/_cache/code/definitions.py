@@ -133,8 +133,9 @@ def members_of(kind: type) -> list[tuple[str, Any]]:
 def annotations_of(owner: Any, modules: Collection[Mapping[str, Any]], scope: Scope) -> tuple[Any, ...]:
     """Return each annotation of a function or a class, with the globals of `modules` that it names."""
     try:
-        as_text = _names_unloaded(owner, scope)
-        annotations = get_annotations(owner, format=Format.STRING if as_text else Format.FORWARDREF)
+        if annotate := _annotate_with_unloaded(owner, scope):
+            return (annotate,)
+        annotations = get_annotations(owner, format=Format.FORWARDREF)
     except Exception:  # noqa: BLE001 - an annotation is any expression
         annotations = {}
     items = annotations.items() if is_a(annotations, dict) else ()
@@ -145,9 +146,9 @@ def annotations_of(owner: Any, modules: Collection[Mapping[str, Any]], scope: Sc
     )
 
 
-def _names_unloaded(owner: Any, scope: Scope) -> bool:
-    """Whether evaluating the annotations of a function or a class would load a library."""
+def _annotate_with_unloaded(owner: Any, scope: Scope) -> FunctionType | None:
+    """Return the function that evaluates the annotations of a function or a class, if it would load a library."""
     if type(annotate := getattr(owner, "__annotate__", None)) is not FunctionType:
-        return False
-    names = annotate.__globals__
-    return any(type(scope.global_in(names, name)) is Unloaded for name in annotate.__code__.co_names)
+        return None
+    values = (scope.global_in(annotate.__globals__, name) for name in annotate.__code__.co_names)
+    return annotate if Unloaded in map(type, values) else None

@@ -39,7 +39,7 @@ class _LoadingScope(Scope):
 class PartsOf090(Parts):
     """The parts as the releases from 0.5.0 to 0.9.0 saw them. Those carried out every lazy import."""
 
-    _scope_class = _LoadingScope
+    scope_class = _LoadingScope
 
 
 class _EarlierScope(_LoadingScope):

@@ -31,11 +31,13 @@ from durable_queue._core.util.objects import (
 )
 
 _CLOSING = ("close", "aclose", "__exit__", "__aexit__")
-_WITHOUT_DATA = {
-    *("_asyncio", "_contextvars", "_queue", "argparse", "asyncio", "itertools", "logging", "queue", "random"),
-    *("threading", "unittest", "faker", *OUR_PACKAGES),
-}
-"""The packages whose objects coordinate, log, draw lots or stand in for a client in a test."""
+_WITHOUT_DATA = (
+    *("_asyncio", "_contextvars", "_queue", "asyncio", "itertools", "queue", "tenacity", "threading"),
+    *("_csv", "argparse", "logging", "loguru", "structlog"),
+    *("faker", "numpy.random", "random"),
+    *("botocore", "sqlalchemy.orm.session", "ssl", "unittest.mock", *OUR_PACKAGES),
+)
+"""The modules whose objects coordinate, write, draw lots, or belong to a client."""
 
 _LEVELS = 3
 """How deep inside a client its connection, its lock or its address may lie."""
@@ -43,25 +45,37 @@ _LEVELS = 3
 _MOST_HELD = 1000
 
 _ADDRESS = re.compile(r"_?((base|api|endpoint)_?url|api_base|endpoint|url|host|port|model(_name|_id)?)")
-_HOLDS_ADDRESS = re.compile(r".*(client|config|endpoint|options|settings)")
+_HOLDS_ADDRESS = re.compile(r".*(client|config|endpoint|options|settings|connection_(pool|kwargs))")
 _LOG_IN = re.compile(r"(?<=//)[^/]*@|\?.*")
 
 _SOURCE = re.compile(r"_?(filename|path|model_path)")
 
 
-def address_of(value: object) -> tuple[str, ...]:
+def settings_of(value: object) -> tuple[tuple[str, object], ...]:
+    """Return the names and the values that count of such an object."""
+    attributes = attributes_of(value)
+    if _can_be_closed(value) or not any(map(_SOURCE.fullmatch, attributes)):
+        return (("address", address),) if (address := _address_of(value)) else ()
+    # They say how the file has been loaded, as the size of a font does.
+    public = (
+        pair for pair in attributes.items() if not (pair[0].startswith("_") or _SOURCE.fullmatch(pair[0]))
+    )
+    return tuple((name, held) for name, held in public if type(held) in (int, float, bytes, str))
+
+
+def _address_of(value: object) -> tuple[str, ...]:
     """Return the address and the model of a client, without any password or key in them."""
     found = set()
     level = [value]
     for _ in range(_LEVELS):
-        named = [pair for one in level for pair in attributes_of(one).items()]
+        named = [pair for one in level for pair in (one if type(one) is dict else attributes_of(one)).items()]
         found |= {
             _LOG_IN.sub("", str(held))
             for name, held in named
-            if _ADDRESS.fullmatch(name) and (type(held) in (str, int) or name_of(type(held)) == "URL")
+            if _ADDRESS.fullmatch(str(name)) and (type(held) in (str, int) or name_of(type(held)) == "URL")
         }
         level = [
-            held for name, held in named if _HOLDS_ADDRESS.fullmatch(name) and not is_a(held, ModuleType)
+            held for name, held in named if _HOLDS_ADDRESS.fullmatch(str(name)) and not is_a(held, ModuleType)
         ]
     return tuple(sorted(found - {""}))
 
@@ -105,7 +119,7 @@ def _belongs_to_parser(value: object, part: Part) -> bool:
 def _is_without_data(value: object) -> bool:
     """Whether an object is a logger, a client or the like, on whose contents no result should depend."""
     modules = [module_of(kind) for kind in lineage_of(type(value))]
-    if any(one.partition(".")[0] in _WITHOUT_DATA or one.startswith("numpy.random") for one in modules):
+    if any(f"{module}.".startswith(f"{one}.") for module in modules for one in _WITHOUT_DATA):
         return True
     # This is the usual place for one client in each thread. A subclass is more likely to hold settings.
     if type(value) is threading.local or _is_state_of_standard_library(value):

@@ -100,7 +100,7 @@ class Parts(Walk):
         whole: the digest of them all, and of which of them share an object.
     """
 
-    _scope_class = Scope
+    scope_class: type[Scope] = Scope
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class Parts(Walk):
         stand_ins: Mapping[Place, object] | None = None,
         scope: Scope | None = None,
     ) -> None:
-        super().__init__(scope or self._scope_class(root))
+        super().__init__(scope or self.scope_class(root))
         self.found: list[Part] = []
         self.replaced: list[Part] = []
         self._stand_ins = stand_ins or {}

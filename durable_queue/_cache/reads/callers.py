@@ -1,7 +1,8 @@
 """Tells from the stack who has caused an event: the user's code, a library, or Python for its own purposes."""
 
-import sys
 from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import islice
 from types import CodeType, FrameType, FunctionType
 from typing import Literal
 
@@ -9,7 +10,8 @@ from durable_queue._cache.code.changes import stores_something
 from durable_queue._cache.code.code import Code
 from durable_queue._cache.code.library_names import OUR_PACKAGES
 from durable_queue._cache.code.reach import CONSTRUCTORS
-from durable_queue._core.util.objects import attributes_of, is_standard, module_name
+from durable_queue._cache.reads.words import Words
+from durable_queue._core.util.objects import attributes_of, is_standard, items_of, module_name
 
 _Author = Literal["user", "library", "python"]
 
@@ -27,6 +29,8 @@ _PASS_NAMES_ON = {
 
 _READ_SOURCE = {"linecache", "importlib.metadata"}
 """What these modules read is no input. A logged traceback, for example, reads the script."""
+
+_MOST_CONSTANTS = 1000
 
 IMPORTER = "importlib._bootstrap_external"
 
@@ -55,6 +59,11 @@ class Function:
         }
         self._wrapped = {one for code in codes for one in code.wrapped}
         self._layers = {layer.__code__ for layer in self.scope.layers}
+
+    @cached_property
+    def constants(self) -> Words:
+        """The words in its code and its globals, which may be in the name of a file whatever the arguments are."""
+        return Words.among(one for code in self._codes for one in _texts_among(code.constants))
 
     def is_library(self, module: str) -> bool:
         """Whether the module with this name is an installed library."""
@@ -126,8 +135,10 @@ class Callers:
         has_object = False
         for frame, author, module in zip(self.frames, self._authors, self.modules, strict=True):
             code = frame.f_code
-            if module == IMPORTER or (code.co_name == "<module>" and module in sys.modules):
-                yield sys, code.co_filename
+            if module == IMPORTER and code.co_name == "exec_module":
+                # A module keeps its loader alive.
+                loader = frame.f_locals["self"]
+                yield loader, attributes_of(loader).get("path", "")
             elif self._function.is_decorated(frame) and author != "python":
                 yield code, code.co_filename
             elif author == "user":
@@ -139,6 +150,14 @@ class Callers:
                 if not has_object or id(owner) in self._function.reached:
                     yield owner, code.co_filename
                 has_object = True
+
+
+def _texts_among(values: list[object]) -> Iterator[str]:
+    """Yield the strings among some values and in their collections. No code of the application runs for that."""
+    for value in islice(values, _MOST_CONSTANTS):
+        if type(value) is str:
+            yield value
+        yield from (one for one in items_of(value)[:_MOST_CONSTANTS] if type(one) is str)
 
 
 def module_of_frame(frame: FrameType) -> str:

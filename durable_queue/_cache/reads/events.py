@@ -222,6 +222,12 @@ def _on_popen(
     observation.starts(callers, command, os.fsdecode(folder or ""), has_status=True)
 
 
+def _on_kill(observation: Observation, callers: Callers, _: object, signal: int) -> None:
+    # The signal 0 only asks whether a process exists, and this library cleans up after a program that has ended.
+    if signal and not callers.modules[0].startswith("durable_queue."):
+        observation.has_killed = True
+
+
 def _on_exec(observation: Observation, _: Callers, code: CodeType) -> None:
     if code.co_filename in observation.function.modules:
         _monitor_calls(code)
@@ -274,9 +280,7 @@ _AUDITED: dict[str, _Handler] = {
     "os.chdir": lambda one, *_: setattr(one, "has_moved", True),
     "subprocess.Popen": _on_popen,
     "os.system": lambda one, callers, command: one.starts(callers, command, "", has_status=False),
-    **dict.fromkeys(
-        ("os.kill", "os.killpg", "_winapi.TerminateProcess"), lambda one, *_: setattr(one, "has_killed", True)
-    ),
+    **dict.fromkeys(("os.kill", "os.killpg", "_winapi.TerminateProcess"), _on_kill),
     "exec": _on_exec,
     "_thread.start_joinable_thread": _on_new_thread,
 }

@@ -5,13 +5,15 @@ something outside itself, an import, or an object of a library, such as a Jinja 
 no keeper on the stack concerns only its own call.
 
 The rule: a call inherits what was read through a keeper that is still alive, if its function has done that reading or
-can reach that keeper. It does not inherit a file whose name comes from an argument that the call does not have.
+can reach that keeper. The exception is the file of another row: its name has an argument where the name of one of this
+call's files has another.
 """
 
 import threading
 import weakref
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from types import CodeType
 from typing import NamedTuple
 
 from durable_queue._cache.reads.callers import Function
@@ -26,15 +28,24 @@ _MOST_INHERITED = 100
 
 
 class _Kept(NamedTuple):
+    """One read through one keeper.
+
+    Attributes:
+        function: the name of the function that has read, if that may find the keeper in a way that no global shows.
+    """
+
     read: Read
     name: Name
-    function: str
+    function: str | None
     keeper: weakref.ref[object]
     file_of_keeper: str
 
     def concerns(self, function: Function) -> bool:
-        is_reached = id(self.keeper()) in function.reached or self.file_of_keeper in function.modules
-        return is_reached or self.function == function.name
+        keeper = self.keeper()
+        if id(keeper) in function.reached or self.file_of_keeper in function.modules:
+            return True
+        # Most objects of a library live only as long as the call that has made them.
+        return self.function == function.name and (self.read.has_ended or type(keeper) is CodeType)
 
 
 _kept: dict[tuple[object, ...], _Kept] = {}
@@ -49,8 +60,9 @@ def keep(read: Read, name: Name, function: Function, keepers: Iterable[tuple[obj
             # A keeper that only asks for the time of a file may go on using what it has read before.
             if read.how is ASKED and key in _kept and _kept[key].keeper() is keeper:
                 continue
+            reader = None if id(keeper) in function.reached else function.name
             with suppress(TypeError):  # Not every object takes a weak reference.
-                _kept[key] = _Kept(read, name, function.name, weakref.ref(keeper), file)
+                _kept[key] = _Kept(read, name, reader, weakref.ref(keeper), file)
         while len(_kept) > _MOST_KEPT:
             del _kept[next(iter(_kept))]
 
@@ -64,11 +76,12 @@ def inherited_by(function: Function, get_words: Callable[[], Words]) -> list[Rea
             del _kept[key]
         if not (candidates := {key: one for key, one in _kept.items() if one.concerns(function)}):
             return []
-        words, varying = get_words().all, varying_patterns(one.name for one in candidates.values())
+        words, names = get_words().all, [one.name for one in candidates.values()]
+        of_rows = varying_patterns(names) & {name.pattern for name in names if name.words <= words}
         keys = [
             key
             for key, one in candidates.items()
-            if one.name.words <= words or one.name.pattern not in varying
+            if one.name.pattern not in of_rows or one.name.words - words <= function.constants.all
         ]
         for key in keys[:_MOST_INHERITED]:
             _kept[key] = _kept.pop(key)

@@ -113,6 +113,7 @@ class Observation:
         if callers.is_by_library:
             self.asks_for_status(callers, path)
         elif not os.path.isdir(path):
+            # A folder that is there does not count, because a call mostly asks for it in order to write into it.
             self._note_listing(callers, path, listings.PRESENCE, ASKED)
 
     def asks_for_status(self, callers: Callers, path: str) -> None:
@@ -151,6 +152,8 @@ class Observation:
         """Note that a file or a folder is written, moved or deleted."""
         read = self._reads.get(key_of(path))
         was_read = read is not None and read.how is OPENED
+        if read is not None:
+            read.is_written = True
         if not is_added_to or absolute(path) not in self._written:
             self._written[absolute(path)] = Write(self._spelled(path), is_added_to, may_be_input=was_read)
 
@@ -172,10 +175,11 @@ class Observation:
         ):
             return
         if (read := self._reads.get(key)) is not None:
-            if how is not OPENED or read.how is OPENED:
-                return
             if read.how is NAMED and not is_unchanged(_file_of(read)):
                 self._note_unseen_write(read)
+                return
+            # A call may wait for a file to appear, and then its last look counts.
+            if _file_of(read).size is not None and (how is not OPENED or read.how is OPENED):
                 return
         if (state := first_look(self._spelled(path), resolves=False)) is not None:
             self._add(callers, Read(state, how))
@@ -183,7 +187,7 @@ class Observation:
     def _note_listing(self, callers: Callers, path: str, kind: str, how: How) -> None:
         # A folder is judged by what it holds.
         inside = os.path.join(path, "a") if kind == listings.FOLDER else path
-        if key_of(path, kind) in self._reads or callers.is_for_python:
+        if (key_of(path, kind) in self._reads and kind != listings.PRESENCE) or callers.is_for_python:
             return
         if not is_left_out(inside, is_named_by_user=callers.is_named_by_user) and (
             listing := listing_of(kind, self._spelled(path))
@@ -205,6 +209,7 @@ class Observation:
         """Note that the function has returned or raised. This does not look at the disk."""
         for read in list(self._reads.values()):
             read.is_written = self._is_written(read.key[0])
+            read.has_ended = True
         self._inherited = kept.inherited_by(self.function, lambda: self._words)
 
     @property
@@ -276,6 +281,9 @@ class Observation:
 
     def _inherit(self, read: Read) -> tuple[FileState | Listing, bool]:
         """Return what counts of a kept read, and whether the disk had something else before this call began."""
+        if absolute(read.found.path) != read.key[0]:
+            # The working directory has changed since.
+            read.found = read.found._replace(path=read.key[0])
         found = read.found
         if isinstance(found, Listing):
             now = listing_of(found.kind, found.path) or found

@@ -34,12 +34,13 @@ class Read:
         how: what the call has done with it.
         key: is equal for two reads of the same thing.
         is_written: whether the call has turned out to write it, so that it is no input.
+        has_ended: whether that call has ended.
     """
 
     def __init__(self, found: FileState | Listing, how: How) -> None:
         self.found, self.how = found, how
         self.key = key_of(found.path, found.kind if isinstance(found, Listing) else "")
-        self.is_written = False
+        self.is_written = self.has_ended = False
 
 
 def key_of(path: str, kind_of_listing: str = "") -> tuple[str, str]:

@@ -48,7 +48,12 @@ class Words:
     @classmethod
     def of(cls, arguments: object) -> Words:
         """Return the words at any depth of some arguments."""
-        texts = list(texts_in(arguments))
+        return cls.among(texts_in(arguments))
+
+    @classmethod
+    def among(cls, candidates: Iterable[str]) -> Words:
+        """Return the words of some texts. One that looks like the name of a file also counts without its suffix."""
+        texts = [text for text in candidates if len(text) < _LONGEST_TEXT]
         names = [os.path.basename(text) for text in texts if looks_like_file_name(text)]
         return cls(map(_tokens_of_path, [*texts, *names, *(os.path.splitext(name)[0] for name in names)]))
 

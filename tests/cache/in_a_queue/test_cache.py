@@ -8,6 +8,7 @@ import os
 import re
 import threading
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -286,10 +287,12 @@ async def test_an_argument_that_is_returned_is_compared_with_its_state_after_the
 
 
 @memory_only
-async def test_a_call_that_changes_a_file_without_returning_it_is_not_cached(program, watched, caplog):
-    """S29.3."""
+async def test_a_call_whose_argument_somebody_else_changes_is_not_cached(program, watched, caplog):
+    """S29.6."""
+    editor = partial(threading.Thread, target=put, args=["file", "longer"], name="durable_queue editor")
+    record.action = lambda _: (thread := editor(), thread.start(), thread.join())[-1]
     for _ in "12":
-        assert await program.answer(append.bind(put("file", "a"), returns=False)) == (None, "called")
+        assert await program.answer(act.bind(put("file", "a"))) == (None, "called")
 
     assert watched.entries == []
     assert caplog.text.count("a file among its arguments changed") == 1
@@ -309,48 +312,24 @@ async def test_a_file_is_compared_after_the_earlier_tasks_have_run(program, writ
 
 
 @memory_only
-async def test_a_folder_is_not_cached_and_the_log_says_so_once_for_each_function(program, watched, caplog):
-    """S29.6."""
-    Path("folder").mkdir()
-    put("default", "")
-    for call in [
-        read_nested.bind(Folder({"all": [put("a", ""), Path("folder")]})),
-        path_of.bind("folder"),
-    ] * 2:
-        assert (await program.answer(call))[1] == "called"
+async def test_a_string_that_can_be_no_name_is_only_an_argument(program):
+    """S29.27."""
+    call = act.bind(["b.txt", "./", "no\0name.txt", "." * 5000, "x" * 300 + ".txt"])
 
-    assert watched.entries == []
-    assert caplog.text.count("the path of a folder") == 2
+    assert [(await program.answer(call))[1] for _ in "12"] == ["called", "hit"]
 
 
 @memory_only
-@pytest.mark.parametrize(
-    ("names", "file", "warnings"),
-    [
-        (["a.txt"], None, 1),
-        (["a.txt"], Path("a.txt"), 0),
-        (["b.txt", "./", "no\0name.", "." * 5000], None, 0),
-    ],
-    ids=["a file", "also as a Path", "no file"],
-)
-async def test_the_log_warns_of_a_file_that_is_passed_as_a_string(program, caplog, names, file, warnings):
-    """S29.6."""
+async def test_the_log_names_no_file(program, caplog):
+    """S29.11: the name may come from the user's data."""
+    record.action = lambda _: Path("Ada Lovelace").read_text()
+    with caplog.at_level("DEBUG", "durable_queue"):
+        for text in "old", "newer":
+            put("Ada Lovelace", text)
+            assert await program.answer(act.bind()) == (text, "called")
 
-    @task(cache=True)
-    async def measure(names: list[str], file: Path | None, number: int) -> int:
-        return number if number >= 0 else int("no")
-
-    put("a.txt", "")
-    program.queue.register(measure)
-    # A first call that fails must not use up the check.
-    await program.queue.wait(await program.queue.enqueue(measure.bind(names, file, -1)))
-    for number in range(2):
-        assert (
-            await program.queue.result(await program.queue.enqueue(measure.bind(names, file, number)))
-            == number
-        )
-
-    assert caplog.text.count("pass it as a Path") == warnings
+    assert "act runs again, because a file that it reads has changed" in caplog.text
+    assert "Lovelace" not in caplog.text
 
 
 @memory_only
@@ -479,7 +458,9 @@ async def test_the_log_says_that_a_path_cannot_be_looked_at(program, watched, ca
     await program.run(path_of.bind("no\0name"))
 
     assert watched.entries == []
-    assert reasons_in(caplog) == ["a Path among its arguments or in its result cannot be looked at"]
+    assert reasons_in(caplog) == [
+        "it uses a path that cannot be compared, such as a pipe or a folder with more than 10,000 files"
+    ]
 
 
 @atomic_only
@@ -646,7 +627,7 @@ async def test_a_slow_disk_holds_up_no_write_for_long(program, monkeypatch):
     await program.run(read.bind(put("a", "text")))
     is_asked, may_answer = threading.Event(), threading.Event()
     monkeypatch.setattr(ready_hits, "SLOW_DISK", 0.01)
-    monkeypatch.setattr(states, "are_unchanged", lambda _: is_asked.set() or may_answer.wait())
+    monkeypatch.setattr(states, "is_unchanged", lambda *_, **__: is_asked.set() or may_answer.wait())
     [task_id] = await program.enqueue(read.bind(Path("a")))
     await program.queue.resume()
     await eventually(is_asked.is_set)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import BlockingQueue
+from durable_queue import BlockingQueue, run_each
 from tests.script import world
 from tests.script.edited import function
 
@@ -23,6 +23,7 @@ class Shop:
         self.rate = 1
     @task(cache={})
     def f(self, amount: int) -> int:
+        world.enter("f")
         return amount * self.rate
 shop = Shop()
 f = shop.f
@@ -76,41 +77,52 @@ def after_restart(edited, source, amount):
 @pytest.mark.parametrize(
     ("name", "case"), [*CHANGES.items(), ("self.rate", (METHOD.format("'arguments'"), "shop.rate = 2"))]
 )
-def test_a_setting_that_changes_is_named_and_poisons_no_entry(edited, caplog, name, case):
+def test_a_setting_that_changes_gives_new_results_and_poisons_no_entry(edited, caplog, name, case):
     """S29.18."""
     source, change = case
     script = edited.load(source, helpers="RATE = 1")
     with BlockingQueue(edited.storage, tasks=[script.f]) as queue:
         assert results(queue, script.f, 10) == [10]
         exec(change, vars(script))
-        assert results(queue, script.f, 30, 40) == [60, 80]
+        with caplog.at_level("INFO", "durable_queue"):
+            assert results(queue, script.f, 10, 30, 30) == [20, 60, 60]
 
-    [warning] = caplog.messages
-    assert warning.startswith(f"{name} has changed since the first call of 'f'")
+    assert len(world.taken()) == 3
+    assert f"f runs again, because {name} " in caplog.text
     assert after_restart(edited, source, 30) == 30
 
 
-def test_a_variable_of_the_environment_that_is_set_later_is_named(edited, caplog, monkeypatch):
+def test_a_variable_of_the_environment_that_is_set_later_is_noticed(edited, monkeypatch):
     """S29.18."""
     monkeypatch.delenv("RATE", raising=False)
     f = edited.load(function("amount * int(os.getenv('RATE', 1))", **RATE)).f
     with BlockingQueue(edited.storage, tasks=[f]) as queue:
         results(queue, f, 10)
         monkeypatch.setenv("RATE", "2")
-        results(queue, f, 30)
 
-    assert "RATE has changed" in caplog.text
+        assert results(queue, f, 10) == [20]
 
 
-def test_a_hit_for_an_earlier_setting_is_named(edited, caplog):
-    """S29.18."""
-    script = edited.load(CHANGES["RATE"][0])
+def test_a_setting_that_is_changed_back_gets_its_results_back(edited):
+    """S29.8, S29.18."""
+    script, found = edited.load(CHANGES["RATE"][0]), []
     with BlockingQueue(edited.storage, tasks=[script.f]) as queue:
-        results(queue, script.f, 10)
-        script.RATE = 2
-        results(queue, script.f, 10)
+        for script.RATE in 1, 2, 1:
+            found += results(queue, script.f, 10)
 
-    assert "RATE has changed" in caplog.text
+    assert (found, len(world.taken())) == ([10, 20, 10], 2)
+
+
+def test_a_setting_that_changes_between_the_rows_of_run_each_is_noticed(edited):
+    """S29.18: the rows beyond the first thousand are looked up after the change."""
+    script = edited.load(CHANGES["RATE"][0])
+    calls = [script.f.bind(1)] * 3000
+    assert set(run_each(calls, edited.storage)) == {1}
+
+    for result in run_each(calls, edited.storage):  # noqa: B007 - the last one is wanted
+        script.RATE = 2
+
+    assert result == 2
 
 
 @pytest.mark.parametrize("name", ["RATE", "BODY"])
@@ -169,29 +181,16 @@ def test_what_the_function_or_a_helper_changes_is_no_setting(edited, caplog, cas
     assert (len(world.taken()), caplog.text) == (2, "")
 
 
-def test_what_another_task_changes_is_no_setting(edited, caplog):
+def test_what_another_task_changes_is_noticed(edited, caplog):
     """S29.18."""
     source = "DONE = {}\n@task\ndef note(n: int) -> None: DONE[n] = True" + function(
-        "amount + 0 * len(DONE)", **RATE
+        "amount + len(DONE)", **RATE
     )
     script = edited.load(source)
     with BlockingQueue(edited.storage, tasks=script) as queue:
-        for function_, amount in (script.f, 1), (script.note, 1), (script.f, 2), (script.f, 2):
-            results(queue, function_, amount)
+        found = [results(queue, one, 1)[0] for one in (script.f, script.note, script.f, script.f)]
 
-    assert (len(world.taken()), caplog.text) == (2, "")
-
-
-def test_what_middleware_changes_is_no_setting(edited, caplog):
-    """S29.18."""
-    source = (
-        "import contextlib\nUSE = {'n': 0}\n@contextlib.contextmanager\ndef count(_):\n yield\n USE['n'] += 1"
-    )
-    script = edited.load(source + function("amount + 0 * USE['n']", **RATE))
-    with BlockingQueue(edited.storage, tasks=script, middleware=[script.count]) as queue:
-        results(queue, script.f, 1, 2, 1, 2)
-
-    assert (len(world.taken()), caplog.text) == (2, "")
+    assert (found, len(world.taken()), caplog.text) == ([1, None, 2, 2], 2, "")
 
 
 def test_by_arguments_a_result_of_a_changed_setting_is_kept_from_the_other_option(edited, caplog):
@@ -309,7 +308,7 @@ USES_COMPILED = """
 from durable_queue import run, task
 import work
 
-@task(cache=True)
+@task(cache=True, version=1)
 def with_helper() -> int:
     return work.helper()
 
@@ -332,4 +331,6 @@ def test_a_function_that_nuitka_has_compiled_is_cached_only_by_its_arguments():
 
     assert " ".join(printed) == "called called 1 1 called 1 1 called 2 2 3 3"
     assert said.count("the calls of 'price' are not cached, because it is compiled") == 2
-    assert said.count("cannot compare the contents of work.helper") == 2
+    with pytest.raises(subprocess.CalledProcessError) as refused:
+        start(USES_COMPILED.replace(", version=1", "").replace("work.helper()", "work.helper() + 1"))
+    assert "cannot compare the contents of work.helper" in refused.value.stderr

@@ -64,10 +64,10 @@ def test_a_global_that_only_an_edit_has_brought_in_is_not_named(edited):
 def test_a_variable_of_the_environment_is_named_without_its_value(edited, monkeypatch, values):
     """S29.11."""
     for value in values:
-        monkeypatch.setenv("API_KEY", value) if value else monkeypatch.delenv("API_KEY", raising=False)
-        last = edited(function("len(os.getenv('API_KEY', ''))"))
+        monkeypatch.setenv("ACCOUNT", value) if value else monkeypatch.delenv("ACCOUNT", raising=False)
+        last = edited(function("len(os.getenv('ACCOUNT', ''))"))
 
-    assert last.lines == [f"f runs again, because API_KEY has changed.{ADVICE}"]
+    assert last.lines == [f"f runs again, because ACCOUNT has changed.{ADVICE}"]
 
 
 def test_a_file_is_named_by_its_global(edited):
@@ -137,13 +137,12 @@ def test_a_project_that_has_moved_is_told_so(edited, source, call):
     )
 
 
-def test_other_arguments_and_their_files_get_no_line(edited):
+def test_other_arguments_get_no_line(edited):
     """S29.11: neither does a call that is new in another working directory."""
     source = function("file.exists()", parameters="file: Path")
     edited(source, "f.bind(Path('a'))")
-    Path("a").touch()
     Path("folder").mkdir()
-    runs = [edited(source, f"f.bind(Path({name!r}))") for name in "ab"]
+    runs = [edited(source, f"f.bind(Path({name!r}))") for name in "bd"]
     os.chdir("folder")
     runs.append(edited(source, "f.bind(Path('c'))"))
 

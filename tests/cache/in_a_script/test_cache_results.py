@@ -303,3 +303,13 @@ def test_another_value_of_the_option_is_refused(value, shown):
 
     with pytest.raises(TypeError, match=f'cache must be True, False or "arguments", not {shown}'):
         run(f.bind(), MemoryQueueStorage())
+
+
+def test_a_result_without_an_annotation_keeps_its_class(edited):
+    source = "@dataclasses.dataclass\nclass Row:\n    number: int\n"
+    source += function("[Row(1)]", options="cache='arguments'").replace(" -> object", "")
+
+    first, hit = edited(source), edited(source)
+
+    assert (repr(hit.result), hit.calls, first.warnings + hit.warnings) == ("[Row(number=1)]", 0, [])
+    assert edited(source.replace("f()", "f() -> list[Row]"))[1:] == (0, [], [])

@@ -180,18 +180,20 @@ def f(page: Page) -> str:
     check_that_only_the_template_is_watched(script, source, "f.bind(Page('a'))")
 
 
-@pytest.mark.parametrize(("count", "second"), [(100, "hit"), (101, "called")])
-def test_a_function_with_very_many_global_paths_is_not_cached(script, caplog, count, second):
+def test_of_very_many_global_paths_only_those_count_that_the_call_reads(script):
     """S29.5."""
-    source = f"""
-FILES = [Path(str(number)) for number in range({count})]
+    source = """
+FILES = [Path(str(number)) for number in range(101)]
 @task(cache=True)
-def f() -> int:
+def f() -> str:
     world.enter("f")
-    return len(FILES)
+    return FILES[0].read_text()
 """
-    assert [script(source), script(source)] == [(count, "called"), (count, second)]
-    assert ("more than 100 paths" in caplog.text) == (second == "called")
+    for text in ("old", "new"):
+        Path("0").write_text(text)
+        assert script(source) == (text, "called")
+        Path("1").write_text(text)
+        assert script(source) == (text, "hit")
 
 
 def test_a_global_that_the_parent_sets_is_compared(script):

@@ -41,6 +41,9 @@ def _entries_in(storage):
             # These are no digests, and not every release stores them.
             result.pop("changed_texts", None)
             result.pop("is_exact", None)
+            result.pop("is_observed", None)
+            for field in {"given_files", "global_files"} & result.keys():
+                result[field] = [state[:4] for state in result[field]]
             yield f"entry of {json.loads(result.pop('result_text'))}", {"name": name, **result}
 
 

@@ -1,5 +1,7 @@
 """Cached functions that run in every place. Each call adds a line to a file that no argument names as a `Path`."""
 
+import subprocess
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -104,23 +106,19 @@ def send_and_shout(calls: str) -> str:
 
 
 @task(cache=True)
-def download(calls: str, target: Path) -> Path:
-    _note(calls)
-    target.write_text("audio")
-    return target
+def read_beside(calls: str, name: str) -> str:
+    return Path(calls).with_name(name).read_text()
 
 
-@task
-def use_file(calls: str, file: Path, how: str) -> None:
-    if how == "edit":
-        file.write_text(file.read_text() + " with a tag")
-    elif how == "delete":
-        file.unlink()
+@task(cache=True)
+def ignore_status(calls: str) -> str:
+    subprocess.run([sys.executable, "-c", "raise SystemExit(1)"], check=False)
+    return "half"
 
 
 ALL = [
-    download,
-    use_file,
+    read_beside,
+    ignore_status,
     send_and_shout,
     send,
     send_with_wrong_result,

@@ -1,6 +1,5 @@
 """A function with ``cache=True`` is skipped and remembered by the same rules wherever it runs."""
 
-import os
 import subprocess
 from datetime import timedelta
 
@@ -91,7 +90,7 @@ def test_a_returned_file_that_was_deleted_is_made_again(program, tmp_path):
 def test_a_call_is_skipped_if_its_input_comes_out_the_same(program):
     """S29.1."""
     program.run(cached.shout, program.bind(cached.read, program.source).output)
-    os.utime(program.source, (1_600_000_000,) * 2)
+    program.queue.forget(program.bind(cached.read, program.source))
 
     task = program.run(cached.shout, program.bind(cached.read, program.source).output)
 
@@ -114,8 +113,7 @@ def test_ordinary_code_gets_no_warning(program, caplog):
     for function, arguments in (cached.read, [program.source]), (cached.shout_twice, []):
         assert [program.run(function, *arguments).skipped for _ in range(2)] == [False, True]
 
-    # These tests pass the file in which they count calls as a string.
-    assert [text for text in caplog.messages if "cache" in text and "among the arguments" not in text] == []
+    assert [text for text in caplog.messages if "cache" in text] == []
 
 
 @plain
@@ -322,10 +320,21 @@ def test_hits_are_not_sent_to_the_cluster(program):
 
 
 @only_in("coroutine", "thread", "process")
-def test_an_uncached_task_that_edits_a_returned_file_is_named_once(program, tmp_path, caplog):
-    for _ in range(2):
-        file = program.bind(cached.download, tmp_path / "song").output
-        assert_task(program.run(cached.use_file, file, "edit"), "completed")
+def test_a_file_with_a_computed_name_counts_by_its_contents(program):
+    """S29.27."""
 
-    [warning] = [message for message in caplog.messages if "then changed" in message]
-    assert "a call of 'download' has returned was then changed by another call of 'use_file'" in warning
+    def answer():
+        task = program.run(cached.read_beside, "source")
+        return task.result, task.skipped
+
+    assert answer() == ("old", False)
+    program.source.write_text("old")
+    assert answer() == ("old", True)
+    program.source.write_text("new")
+    assert answer() == ("new", False)
+
+
+@only_in("coroutine", "thread", "process")
+def test_a_call_whose_subprocess_has_failed_unnoticed_is_not_cached(program):
+    """S29.7."""
+    assert [program.run(cached.ignore_status).skipped for _ in range(2)] == [False, False]
