@@ -166,7 +166,7 @@ class Cache:
         if watch.verdict is None:
             miss.end_observation()
             has_used_disk = ran.observed is not None or not (
-                miss.observation is None or miss.observation.is_empty
+                miss.observation is None or miss.observation.trace.is_empty
             )
             may_look = has_used_disk or watch.has_found_files or bool(paths_in(ran.value))
             await self.lookups.in_thread(partial(miss.look_after, ran.value, ran.observed), if_=may_look)

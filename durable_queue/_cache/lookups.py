@@ -97,6 +97,9 @@ class Lookups:
         if twin.task is not call.task:
             # It has the arguments of 0.9.0. A later result under that name is of a call with other classes or zones.
             results = [one for one in results if not one.is_exact]
+        if call.is_refused:
+            # Only the results of the earlier releases stay hits, because those did not refuse such a function.
+            results = [one for one in results if not one.is_observed]
         results = [for_state(one, twin.state, call.state) for one in results]
         call.stored_at = entry.stored_at if entry and (results or twin is call) else None
         call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]

@@ -83,8 +83,9 @@ class Watch:
         self._given = [(path, first_look(path)) for path in self._call.paths]
         self._in_arguments = _files_among(self._texts)
         paths = (first_look(path) for path in state.paths if not is_secret_file(path))
-        texts = (text for text in state.file_names if not is_left_out(text, is_named_by_user=False))
-        self._in_globals = [*filter(None, paths), *_files_among(texts)]
+        named = _files_among(state.file_names)
+        others = (one for one in named if not is_left_out(one.path, is_named_by_user=False))
+        self._in_globals = [*filter(None, paths), *others]
 
     def look_after(self, value: object, observed: Observed) -> None:
         """Set `verdict`, once the function has returned a value."""
@@ -98,6 +99,9 @@ class Watch:
             self.verdict = _WITHOUT_FILES if is_empty else self._result(value, paths, observed)
         except _NotStoredError as error:
             self.verdict = error.notice
+        except OSError:
+            # The working directory is gone, say.
+            self.verdict = sentences.FILE_CANNOT_BE_CHECKED
 
     @cached_property
     def _words(self) -> Words:

@@ -30,6 +30,8 @@ _PASS_NAMES_ON = {
 _READ_SOURCE = {"linecache", "importlib.metadata"}
 """What these modules read is no input. A logged traceback, for example, reads the script."""
 
+_OF_THE_QUEUE = ("durable_queue._core.engine.handlers.", "durable_queue_sqlite.")
+
 _MOST_CONSTANTS = 1000
 
 IMPORTER = "importlib._bootstrap_external"
@@ -123,6 +125,14 @@ class Callers:
     def is_by_library(self) -> bool:
         """Whether a library has caused the event, perhaps through the standard library."""
         return next((author for author in self._authors if author != "python"), None) == "library"
+
+    @property
+    def is_by_queue(self) -> bool:
+        """Whether this library has caused the event for its own purposes, as `TaskContext.popen` does for its locks."""
+        first = next(
+            (module for module in self.modules if not is_standard(module) or module == "__main__"), ""
+        )
+        return first.startswith(_OF_THE_QUEUE)
 
     def code_of_user(self) -> Iterator[CodeType]:
         """Yield the code of the user's frames."""

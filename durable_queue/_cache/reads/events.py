@@ -22,7 +22,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures.thread import _WorkItem  # A test with a real pool fails if a Python lacks it.
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import cache, partial
+from functools import cache
 from pathlib import Path, PurePath
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MethodType
 from typing import Any
@@ -109,8 +109,8 @@ def _monitor_calls(*codes: CodeType) -> None:
 
 
 def _on_audit(event: str, arguments: tuple[Any, ...]) -> None:
-    # Every call of `id` comes here too, so this test is all that most events cost.
-    if event in _AUDITED and _running:
+    # Every call of `id` comes here too, so the first test is all that it costs while no cached call runs.
+    if _running and event in _AUDITED:
         _dispatch(_AUDITED[event], arguments)
 
 
@@ -125,12 +125,18 @@ def _on_call(_: CodeType, __: int, function: object, first: object) -> object:
             _dispatch(_note_helper, [first])
         return None
     handler = _BUILTINS.get(id(function))
-    is_name = type(first) is str and (handler is not None or looks_like_file_name(first))
-    if not (is_name or is_a(first, (PurePath, os.DirEntry))):
+    paths: Any = first if type(first) is list else [first]
+    if not paths or not (_is_name(paths[0]) or (handler is not None and type(first) is str)):
         return sys.monitoring.DISABLE
-    if _running and (handler is not None or not is_standard(_module_of_callable(function))):
-        _dispatch(handler or partial(_on_library_call, function), [first])
+    if _running and handler is not None:
+        _dispatch(handler, [first])
+    elif _running and not is_standard(module := _module_of_callable(function)):
+        _dispatch(_on_library_call, [module, paths])
     return None
+
+
+def _is_name(value: object) -> bool:
+    return looks_like_file_name(value) if type(value) is str else is_a(value, (PurePath, os.DirEntry))
 
 
 def _dispatch(handler: _Handler, arguments: Any) -> None:
@@ -143,7 +149,7 @@ def _dispatch(handler: _Handler, arguments: Any) -> None:
                 handler(observation, Callers(observation.function, frame), *arguments)
             except Exception:  # it would fail the operation of the application
                 logger.debug("the cache cannot follow what a call does", exc_info=True)
-                observation.has_lost_event = True
+                observation.trace.has_lost_event = True
 
 
 def _observations_of(frame: FrameType | None) -> list[Observation]:
@@ -179,10 +185,11 @@ def _on_open(observation: Observation, callers: Callers, path: Any, mode: str | 
     # `rmtree` opens folders with `os.open`, by names that are relative to a descriptor.
     if type(path) is int or (mode is None and callers.modules[:1] == ["shutil"]):
         return
-    if flags & (os.O_WRONLY | os.O_RDWR):
-        if flags & os.O_RDWR and not flags & (os.O_TRUNC | os.O_EXCL | os.O_APPEND):
-            observation.opens(callers, os.fsdecode(path))
+    if flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL | os.O_APPEND):
         observation.writes(os.fsdecode(path), is_added_to=bool(flags & os.O_APPEND))
+    elif flags & os.O_RDWR:
+        # Only the end of the call tells whether it has written the file.
+        observation.passes(callers, os.fsdecode(path))
     else:
         observation.opens(callers, os.fsdecode(path))
 
@@ -225,7 +232,7 @@ def _on_popen(
 def _on_kill(observation: Observation, callers: Callers, _: object, signal: int) -> None:
     # The signal 0 only asks whether a process exists, and this library cleans up after a program that has ended.
     if signal and not callers.modules[0].startswith("durable_queue."):
-        observation.has_killed = True
+        observation.trace.has_killed = True
 
 
 def _on_exec(observation: Observation, _: Callers, code: CodeType) -> None:
@@ -243,9 +250,10 @@ def _note_helper(observation: Observation, _: Callers, helper: object) -> None:
     _helpers[helper] = observation
 
 
-def _on_library_call(function: object, observation: Observation, callers: Callers, path: Any) -> None:
-    if observation.function.is_library(_module_of_callable(function)):
-        observation.passes(callers, os.fspath(path))
+def _on_library_call(observation: Observation, callers: Callers, module: str, paths: list[Any]) -> None:
+    if observation.function.is_library(module):
+        for path in filter(_is_name, paths):
+            observation.passes(callers, os.fspath(path))
 
 
 def _module_of_callable(function: Any) -> str:

@@ -60,6 +60,11 @@ def is_left_out(path: str, *, is_named_by_user: bool) -> bool:
     return name.startswith(".") or _is_of_others(folder, os.getcwd())
 
 
+def is_left_out_folder(path: str, *, is_named_by_user: bool) -> bool:
+    """Whether the files in a folder are no inputs."""
+    return is_left_out(os.path.join(path, "any file"), is_named_by_user=is_named_by_user)  # noqa: PTH118
+
+
 @lru_cache(maxsize=1024)
 def _is_of_others(name: str, working_directory: str) -> bool:
     """Whether a folder belongs to Python, a library or the system. The project itself may lie in such a place."""

@@ -57,10 +57,10 @@ class Started(NamedTuple):
         is_checked = has_check or callers.is_by_library or any(map(_reads_status, callers.code_of_user()))
         return cls(callers.frames[0].f_locals["self"], is_checked)
 
-    def has_failed(self, *, may_be_ended_by_call: bool) -> bool:
+    def has_failed(self) -> bool:
         """Whether its output may be incomplete without the function knowing."""
         status = self.process.returncode
-        if not status or status in _BROKEN_PIPE or may_be_ended_by_call:
+        if not status or status in _BROKEN_PIPE:
             return False
         # A function that reads the status cannot tell a lack of memory from an answer, and another try may succeed.
         return status < 0 or status in _KILLED_IN_SHELL or not self.is_checked

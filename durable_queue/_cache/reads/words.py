@@ -10,6 +10,7 @@ import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from datetime import date
 from itertools import islice
 from pathlib import PurePath
@@ -115,5 +116,6 @@ def owners_of(paths: Collection[str], items: Sequence[Words]) -> dict[str, set[i
 
 def _tokens_of_path(path: str) -> Word:
     # The working directory may have an argument in it by chance.
-    relative = path.removeprefix(os.getcwd() + os.sep) if os.path.isabs(path) else path  # noqa: PTH117
-    return tuple(number or letters for number, letters in _TOKEN.findall(relative.casefold()))
+    with suppress(FileNotFoundError):
+        path = path.removeprefix(os.getcwd() + os.sep) if os.path.isabs(path) else path  # noqa: PTH117
+    return tuple(number or letters for number, letters in _TOKEN.findall(path.casefold()))

@@ -65,6 +65,8 @@ def test_an_object_that_cannot_be_compared_is_refused_until_the_user_takes_over(
     options = ["cache=True, version=1", "cache=True, version=1", "cache='arguments'"]
     runs = [edited(definitions + function(f"bool({body})", options=one)) for one in options]
     assert [(one.calls, one.warnings) for one in runs] == [(1, []), (0, []), (0, [])]
+    with pytest.raises(TaskFailedError, match=f"the contents of {name},"):
+        edited(definitions + function(f"bool({body})"))
 
 
 def test_a_plan_tells_of_the_refusal(edited):

@@ -50,6 +50,18 @@ OWN_FILES = {
         "CAT = 'import sys; print(open(sys.argv[1]).read(), end=str())'",
         "subprocess.check_output([sys.executable, '-c', CAT, row + '.txt'], text=True, cwd='data')",
     ),
+    "numbered files of a program": (
+        "CAT = 'import sys; print(open(sys.argv[1] % 1).read(), end=str())'",
+        "subprocess.check_output([sys.executable, '-c', CAT, f'data/{row}%02d.txt'], text=True)",
+    ),
+    "popen": (
+        "CAT = 'import sys; print(open(sys.argv[1]).read(), end=str())'",
+        (
+            f"with TaskContext.current().popen([sys.executable, '-c', CAT, {NAME}], stdout=subprocess.PIPE) as cat:\n"
+            "    text = cat.stdout.read().decode()\ntext"
+        ),
+    ),
+    "for reading and writing": ("", f"with open({NAME}, 'r+') as file: text = file.read()\ntext"),
     "shell": pytest.param(
         "", "subprocess.check_output(f'cat <data/{row}.txt', shell=True, text=True)", marks=needs_posix
     ),
@@ -67,13 +79,14 @@ OWN_FILES = {
 @pytest.mark.parametrize(("definitions", "body"), OWN_FILES.values(), ids=OWN_FILES)
 def test_an_edit_repeats_only_the_call_that_has_read_the_file(edited, definitions, body):
     """S29.3, S29.27."""
-    put(DATA)
+    suffix = "01" * ("%02d" in body)
+    put({f"data/a{suffix}.txt": "one", f"data/b{suffix}.txt": "two"})
     rows = Rows(edited, definitions + row_function(body))
     assert rows.run() == (["one", "two"], ["a", "b"])
     touch_all()
     assert rows.run() == (["one", "two"], [])
 
-    put({"data/a.txt": "ONE"})
+    put({f"data/a{suffix}.txt": "ONE"})
 
     assert rows.run() == (["ONE", "two"], ["a"])
     assert rows.last.warnings == []

@@ -1,0 +1,177 @@
+"""What one call has done on the disk, and which of its reads are inputs.
+
+The verdict has to wait for the end of the call, because a file that the call reads first may be written later.
+"""
+
+# ruff: noqa: PTH112, PTH116 - a Path may raise for a text that is no name
+
+import glob
+import os
+from collections.abc import Sequence
+
+from durable_queue._cache.files import FileState, is_unchanged, now_on_disk, state_or_none, with_digest
+from durable_queue._cache.listings import Listing, files_below, listing_of, tree_of
+from durable_queue._cache.reads.programs import Started
+from durable_queue._cache.reads.read import (
+    ASKED,
+    NAMED,
+    OPENED,
+    Observed,
+    Read,
+    Write,
+    absolute,
+    folders_above,
+)
+from durable_queue._cache.reads.words import Words, owners_of
+
+
+class Trace:
+    """The notes about one call. An `Observation` fills them.
+
+    Attributes:
+        reads: by `Read.key`.
+        inherited: the reads that `kept` has added at the end of the call.
+        written: by absolute path.
+        new_folders: the absolute paths of those that the call has made.
+        named_folders: the folders that it has passed on, each with whether a program has got it.
+        programs: its subprocesses.
+        first_program: when it has started the first one; or None.
+        has_killed: whether it has ended a process itself.
+        has_lost_event: whether an event could not be noted.
+    """
+
+    has_killed = has_lost_event = False
+    first_program: int | None = None
+    inherited: Sequence[Read] = ()
+
+    def __init__(self) -> None:
+        self._began = now_on_disk()
+        self.reads: dict[tuple[str, str], Read] = {}
+        self.written: dict[str, Write] = {}
+        self.new_folders: set[str] = set()
+        self.named_folders: dict[str, bool] = {}
+        self.programs: list[Started] = []
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the call has had nothing to do with the disk."""
+        has_used_paths = self.reads or self.written or self.inherited or self.named_folders
+        return not (has_used_paths or self.programs or self.has_lost_event)
+
+    def is_written(self, path: str) -> bool:
+        """Whether the call has written the file at an absolute path, or has made its folder."""
+        is_in_new_folder = self.new_folders and not self.new_folders.isdisjoint(folders_above(path))
+        return path in self.written or bool(is_in_new_folder)
+
+    def note_unseen_write(self, read: Read, before: FileState) -> None:
+        """Note that a program or a library has changed a file."""
+        self.written[read.key[0]] = Write(before.path, is_seen=False, may_be_input=before.size is not None)
+
+    def conclude(self) -> Observed:
+        """Return what the ended call has done. This may block as long as the disk does, and may raise `OSError`."""
+        reads = list(self.reads.values())
+        for read in reads:
+            if isinstance(read.found, FileState) and not read.is_written:
+                self._check_file(read, read.found)
+        changed_folders = {folder for path in self.written for folder in folders_above(path)}
+        for read in reads:
+            read.is_written = self.is_written(read.key[0])
+            if isinstance(read.found, Listing) and not read.is_written:
+                _check_listing(read, read.found, changed_folders)
+        inputs = {read.key: read.found for read in reads if not read.is_written}
+
+        has_outdated_input = False
+        for read in self.inherited:
+            own = self.reads.get(read.key)
+            is_read_again = own is not None and own.how is not ASKED
+            if not (read.is_written or self.is_written(read.key[0]) or is_read_again):
+                inputs[read.key], is_outdated = self._inherit(read)
+                has_outdated_input |= is_outdated
+
+        # A library that gets a folder is mostly seen to use its files. A program never is.
+        used_folders = changed_folders | {folder for path, _ in inputs for folder in folders_above(path)}
+        unseen = [
+            one
+            for one, is_unseen in self.named_folders.items()
+            if is_unseen or absolute(one) not in used_folders
+        ]
+        trees = list(map(self._trees_of, unseen))
+        return Observed(
+            [*inputs.values(), *(tree for found in trees for tree in found or ())],
+            self.written,
+            has_failed_program=not self.has_killed and any(one.has_failed() for one in self.programs),
+            has_unknown_input=self.has_lost_event or None in trees,
+            has_outdated_input=has_outdated_input,
+        )
+
+    def _check_file(self, read: Read, before: FileState) -> None:
+        """Take the digest of a file, or note that a program or a library has written it."""
+        is_from_program = self.first_program is not None and _is_since(self.first_program, before.modified)
+        if is_from_program or (read.how is not OPENED and not is_unchanged(before, with_time=True)):
+            self.note_unseen_write(read, before)
+        elif is_unchanged(before):
+            read.found = with_digest(before)
+        elif not before.digest and before.size is not None:
+            # Somebody has edited it after the call has read it.
+            read.found = before.as_unknown()
+
+    def _inherit(self, read: Read) -> tuple[FileState | Listing, bool]:
+        """Return what counts of a kept read, and whether the disk had something else before this call began."""
+        if absolute(read.found.path) != read.key[0]:
+            # The working directory has changed since.
+            read.found = read.found._replace(path=read.key[0])
+        found = read.found
+        if isinstance(found, Listing):
+            now = listing_of(found.kind, found.path) or found
+            return now, now != found
+        if is_unchanged(found):
+            read.found = with_digest(found)
+            return read.found, False
+        state = state_or_none(found.path, resolves=False)
+        if state is None or (state.modified or 0) > self._began:
+            return found.as_unknown(), False
+        return with_digest(state), True
+
+    def _trees_of(self, folder: str) -> list[Listing] | None:
+        """Return the tree of a folder that was passed on, or no tree if it has outputs; None if it is too large."""
+        if self.is_written(absolute(folder)) or not os.path.isdir(folder):
+            return []
+        if _is_since(self._began, os.stat(folder).st_mtime_ns):
+            return []
+        if (files := files_below(folder)) is None:
+            return None
+        has_outputs = any(_is_since(self._began, one.modified) for one in files)
+        return [] if has_outputs else [tree_of(folder, files)]
+
+
+def for_each_item(whole: Observed, items: Sequence[Words]) -> list[Observed]:
+    """Give each item of a batch the files whose names come from it, and those whose names come from no item."""
+    owners = owners_of({one.path for one in [*whole.inputs, *whole.written.values()]}, items)
+    everyone = range(len(items))
+    if not owners:
+        return [whole for _ in everyone]
+    inputs: list[list[FileState | Listing]] = [[] for _ in everyone]
+    written: list[dict[str, Write]] = [{} for _ in everyone]
+    for found in whole.inputs:
+        for index in owners.get(found.path, everyone):
+            inputs[index].append(found)
+    for path, write in whole.written.items():
+        for index in owners.get(write.path, everyone):
+            written[index][path] = write
+    return [whole._replace(inputs=inputs[index], written=written[index]) for index in everyone]
+
+
+def _check_listing(read: Read, before: Listing, changed_folders: set[str]) -> None:
+    """Allow for the files that the call itself has added to a listing."""
+    start = next(one for one in [read.key[0], *folders_above(read.key[0])] if not glob.has_magic(one))
+    if read.how is NAMED:
+        # A pattern such as ``frames/%03d.png`` may stand for the outputs of a program.
+        read.is_written = start in changed_folders or listing_of(before.kind, before.path) != before
+    elif start in changed_folders:
+        # The next call would find these files too.
+        read.found = listing_of(before.kind, before.path) or before
+
+
+def _is_since(moment: int, modified: int | None) -> bool:
+    # With the upper bound, a clock that a test has frozen in the past makes no file look new.
+    return moment <= (modified or 0) <= now_on_disk()
