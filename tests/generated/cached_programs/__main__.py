@@ -5,9 +5,10 @@ import sys
 from collections import Counter
 
 from tests.generated.cached_programs.billing.stories import BillingStory
+from tests.generated.cached_programs.reads.stories import ReadsStory
 from tests.generated.cached_programs.stories import Mix, Story, find_differences
 
-KINDS = {"files": Story, "billing": BillingStory}
+KINDS = {"files": Story, "billing": BillingStory, "reads": ReadsStory}
 
 
 def main() -> int:

@@ -1,6 +1,7 @@
 """What the user changes between two runs: files, code, settings, and the options of `@task`."""
 
 import os
+from collections import defaultdict
 from pathlib import Path
 
 from tests.generated.cached_programs import probe
@@ -28,6 +29,10 @@ class Folders:
             (folder / name).write_text(content)
             os.utime(folder / name, (time, time))
 
+    def delete(self, name):
+        for folder in (self.real, self.plain):
+            (folder / name).unlink(missing_ok=True)
+
     def save(self, program):
         """Write those files of a program whose text has changed."""
         for name, content in program.files().items():
@@ -36,9 +41,9 @@ class Folders:
                 self.write(name, content)
 
     def states(self):
-        """Return the size and the time of each file that a function may read or write, by its relative path."""
+        """Return the contents of each file that a function may read or write, by its relative path."""
         paths = [path for pattern in ("in/*", "out/*", "*.txt") for path in self.real.glob(pattern)]
-        return {one.relative_to(self.real): (one.stat().st_size, one.stat().st_mtime_ns) for one in paths}
+        return {one.relative_to(self.real): one.read_text() for one in paths}
 
     def inputs(self):
         return sorted(Path("in", one.name) for one in (self.real / "in").iterdir())
@@ -53,7 +58,7 @@ class Editor:
 
     def __init__(self, chance, program, folders):
         self._chance, self._program, self._folders = chance, program, folders
-        self._history = []
+        self._history, self._earlier_texts = [], defaultdict(list)
         self._editable = [*program.pieces, *program.functions, program.root]
         self.option = 0
         # Some users try one thing again and again, which fills the entries of its calls.
@@ -68,7 +73,7 @@ class Editor:
             self._change_root: 15 if is_unfinished else 2,
             self._switch_cache: 12 if is_unfinished else 0,
             self._undo: 6,
-            self._change_file: 5,
+            self._change_file: 8,
             self._change_cache: 4,
             self._change_version: 1.5,
             self._change_default: 1.5,
@@ -76,7 +81,19 @@ class Editor:
             self._add_comment: 1,
         }
         count = self._chance.choice([0, 1, 1, 1, 2, 2, 3])
-        return [edit() for edit in self._chance.choices(list(weights), list(weights.values()), k=count)]
+        edits = self._chance.choices(list(weights), list(weights.values()), k=count)
+        # A new beginning then asks for fewer calls.
+        if is_unfinished and self._chance.random() < 0.15:
+            edits.append(self._delete_input)
+        if any(one.is_refused for one in self._program.functions) and self._chance.random() < 0.7:
+            edits.insert(0, self._follow_refusals)
+        return [edit() for edit in edits]
+
+    def _follow_refusals(self):
+        refused = [one for one in self._program.functions if one.is_refused]
+        for function in refused:
+            function.version = 1
+        return f"version=1 for {[one.name for one in refused]}"
 
     def _other_than(self, number):
         # There are few values, so that an edit is often undone by chance too.
@@ -138,18 +155,30 @@ class Editor:
         self.option = self._other_than(self.option)
         return f"the option is {self.option}"
 
+    def _delete_input(self):
+        for name in (last := self._folders.inputs()[-1:]):
+            self._folders.delete(name)
+        return f"{last}: deleted"
+
     def _change_file(self):
         chance, folders = self._chance, self._folders
         written = sorted(f"out/{one.name}" for one in (folders.real / "out").iterdir())
         name = chance.choice(written if written and chance.random() < 0.4 else ["in/a", "in/b", "in/c"])
         path = folders.real / name
-        edit = chance.choice(["deleted", "same size", "same time"]) if path.exists() else "added"
-        if edit == "deleted":
-            for folder in (folders.real, folders.plain):
-                (folder / name).unlink(missing_ok=True)
-        elif edit == "same time":
-            folders.write(name, path.read_text() + "+", int(path.stat().st_mtime))
+        edits = ["deleted", "same size", "same time", "same size and time", "only a new time"]
+        edit = chance.choice(edits) if path.exists() else "added"
+        if self._earlier_texts[name] and chance.random() < 0.5:
+            edit = "undone"
+        text = path.read_text() if path.exists() else None
+        time = int(path.stat().st_mtime) if edit in ("same time", "same size and time") else None
+        if edit == "undone":
+            new = self._earlier_texts[name].pop()
         else:
-            size = path.stat().st_size if edit == "same size" else 3
-            folders.write(name, "".join(chance.choices("stuvwxyz", k=size)))
+            self._earlier_texts[name].append(text)
+            other = "".join(chance.choices("stuvwxyz", k=len(text or "new")))
+            new = {"deleted": None, "same time": f"{text}+", "only a new time": text}.get(edit, other)
+        if new is None:
+            folders.delete(name)
+        else:
+            folders.write(name, new, time)
         return f"{name}: {edit}"

@@ -1,7 +1,7 @@
 """Judges the calls of one run by the law of the cache.
 
-A run gives the plain program's result, or has named what it could not compare. It repeats a cached call only for a
-reason that it states, or because that call's own arguments or files have changed.
+A run gives the plain program's result, or refuses a function that reads what it cannot compare. Only a `version`
+excuses an old result of such a function. A run repeats a cached call only for a reason that it states.
 
 The plain program makes each of its calls through `Judge.call`, which gives it the result that the task has to have. So
 each call is judged with the arguments that its task has really got, even after an old result that was allowed.
@@ -16,9 +16,12 @@ from unittest.mock import patch
 from durable_queue import TaskStatus
 from tests.generated.cached_programs.differences import expect, require
 from tests.generated.cached_programs.model import Reason, Result, Value, outline_of
-from tests.generated.cached_programs.output import GOES_BACK, RUNS_AGAIN
-from tests.generated.cached_programs.pieces import SET_IN_MAIN_BLOCK, UNCOMPARED, reached_from
+from tests.generated.cached_programs.output import GOES_BACK, RUNS_AGAIN, pieces_in
+from tests.generated.cached_programs.pieces import SET_IN_MAIN_BLOCK, reached_from, uncompared_names
 from tests.generated.cached_programs.programs import TWIN
+
+REFUSAL = "the cache cannot compare the contents of "
+NOT_REFUSED = "a function is called although it reads what cannot be compared"
 
 
 class Done(NamedTuple):
@@ -33,11 +36,8 @@ class Done(NamedTuple):
     """What it has taken from the cache or has put there."""
 
 
-def uncompared_pieces(function):
-    """Return the pieces that each run has to name if it looks up a call of a function."""
-    if function.cache is not True or function.version:
-        return set()
-    return {one.name for one in reached_from(function) if one.kind in UNCOMPARED}
+def is_refusal(task):
+    return task.status is TaskStatus.FAILED and REFUSAL in task.last_failure.error
 
 
 class Judge:
@@ -47,7 +47,7 @@ class Judge:
         story: has the program, the model of the cache, the stored tasks and those that had completed before.
         run: what has happened.
         output: what the run has said.
-        before: the size and the time of each file before the run.
+        before: the contents of each file before the run.
     """
 
     def __init__(self, story, run, output, before):
@@ -89,6 +89,8 @@ class Judge:
                 )
             story.done[task.name] = Done(arguments, value, bool(function.cache), outline_of(function), result)
             self._compare(task, value)
+        for task in filter(is_refusal, tasks):
+            self._judge_refusal(function, task)
         if function.cache and len(completed) < len(tasks):
             self._judge_unfinished(self._look_up(function, arguments), label, has_begun=unfinished_calls > 0)
 
@@ -106,9 +108,11 @@ class Judge:
         result = found[0]
         if result.value != plain and function.cache is True:
             self._require_names(call, result.numbers, task.name)
-        self._output.allow_warning(function, uncompared_pieces(function), is_needed=True)
-        if result is not call.results[0] and (names := call.changes_since_last_use()):
-            self._output.allow_line(GOES_BACK, function, {Reason(names)}, is_needed=True)
+        if result is not (last := call.results[0]):
+            self._output.allow_line(
+                GOES_BACK, function, {Reason(call.changes_since_last_use())}, is_needed=True
+            )
+            self._counts["hits after an undone edit of a file"] += result.state == last.state
         self._counts["hits"] += 1
         self._counts["hits on a third result"] += call.results.index(result) == 2
         self._counts["old results for arguments"] += result.value != plain and function.cache == "arguments"
@@ -126,11 +130,9 @@ class Judge:
             return value, None
         kind = "equal calls have both run" if is_twin else "a call is repeated although its result is kept"
         require(not call.fitting(), kind, arguments)
-        self._output.allow_line(RUNS_AGAIN, function, call.true_reasons(), is_needed=call.needs_reason())
-        # A result that is not stored cannot go out of date.
-        is_stored = not (lost and function.cache is True)
-        self._output.allow_warning(function, uncompared_pieces(function), is_needed=is_stored)
-        if not is_stored:
+        require(not function.is_refused, NOT_REFUSED, arguments)
+        self._allow_reasons(call, has_begun=True)
+        if lost and function.cache is True:
             self._require_names(call, call.numbers | lost, arguments[0])
             self._output.allow_warning(function, set(lost), is_needed=True)
             return value, None
@@ -141,14 +143,23 @@ class Judge:
         """Allow for a task that may have been looked up, and has not completed."""
         function, output = call.function, self._output
         require(not (has_begun and call.fitting()), "a call is repeated although its result is kept", label)
-        output.allow_warning(function, uncompared_pieces(function), is_needed=False)
+        require(not (has_begun and function.is_refused), NOT_REFUSED, label)
         if function.cache is True:
             output.allow_warning(function, set(_lost_in_pool(function)), is_needed=False)
         if not call.fitting():
-            is_needed = has_begun and call.needs_reason()
-            output.allow_line(RUNS_AGAIN, function, call.true_reasons(), is_needed=is_needed)
+            self._allow_reasons(call, has_begun=has_begun)
         elif call.best() != call.results[:1]:
             output.allow_line(GOES_BACK, function, {Reason(call.changes_since_last_use())}, is_needed=False)
+
+    def _allow_reasons(self, call, *, has_begun):
+        is_needed = has_begun and call.needs_reason()
+        self._output.allow_line(RUNS_AGAIN, call.function, call.true_reasons(), is_needed=is_needed)
+        self._output.allow_files(call.function, call.changed_own_files(), is_needed=has_begun)
+
+    def _judge_refusal(self, function, task):
+        require(function.is_refused, "a needless refusal", task.last_failure.error)
+        expect("the names in a refusal", pieces_in(task.last_failure.error), uncompared_names(function))
+        self._counts["calls refused for an uncompared object"] += 1
 
     def _require_names(self, call, numbers, name):
         """Require that the log names each piece through which a result differs from the plain one."""
@@ -157,7 +168,8 @@ class Judge:
         require(causes, "a result differs from the plain one", name)
         if function.version:
             # The user has taken over the duty to notice these.
-            causes -= {one.name for one in reached_from(function) if one.kind in UNCOMPARED}
+            self._counts["old results under a version"] += bool(causes & uncompared_names(function))
+            causes -= uncompared_names(function)
         unnamed = sorted(causes - self._output.named[function.name])
         require(not unnamed, "a result differs from the plain one in silence", f"{name} through {unnamed}")
         self._counts["named causes of wrong results"] += len(causes)

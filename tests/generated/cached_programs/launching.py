@@ -12,6 +12,9 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from durable_queue import BlockingQueue
+from durable_queue._cache import states, watch
+from durable_queue._cache.code import loaded_files
+from durable_queue._cache.reads import kept
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.generated.cached_programs import probe
 
@@ -34,16 +37,34 @@ def importing_from(folder, environment):
             yield
     finally:
         for name in set(sys.modules) - before:
-            if str(vars(sys.modules[name]).get("__file__")).startswith(str(folder)):
+            # A package without `__init__.py` has no file.
+            found = vars(sys.modules[name])
+            if str(found.get("__file__") or next(iter(found.get("__path__", [])), "")).startswith(
+                str(folder)
+            ):
                 del sys.modules[name]
         for place in [one for one in sys.path_importer_cache if one.startswith(str(folder))]:
             del sys.path_importer_cache[place]
+
+
+@contextmanager
+def _as_new_process():
+    """Let the cache forget what it knows of this process, such as the files that its imports have loaded."""
+    name = os.urandom(8).hex()
+    with (
+        patch.dict(kept._kept, clear=True),
+        patch.dict(loaded_files._first_looks, clear=True),
+        patch.object(states, "THIS_PROCESS", name),
+        patch.object(watch, "THIS_PROCESS", name),
+    ):
+        yield
 
 
 def run_here(script, environment):
     """Run a script as the main module of this process; return its stdout and its stderr."""
     with (
         chdir(script.parent),
+        _as_new_process(),
         importing_from(script.parent, environment),
         redirect_stdout(io.StringIO()) as stdout,
         redirect_stderr(io.StringIO()) as stderr,

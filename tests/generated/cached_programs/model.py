@@ -5,26 +5,19 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.generated.cached_programs.pieces import FILE_IN_GLOBAL, IMPORT, UNCOMPARED, reached_from
+from tests.generated.cached_programs.pieces import FILES, UNCOMPARED, reached_from
 from tests.generated.cached_programs.programs import Function
 
 KEPT = 3
 OWN_CODE, DEFAULT, VERSION = "its code", "the default of option", "version="
-UNKNOWN_CODE, OWN_FILES = "its code or globals", "its files"
+UNKNOWN_CODE, OWN_FILES, A_FILE = "its code or globals", "its files", "a file"
 
 
 def outline_of(function):
     """Return the numbers of a function's code and globals that can be compared, by name. No file is among them."""
-    pieces = [one for one in reached_from(function) if one.kind not in (FILE_IN_GLOBAL, *UNCOMPARED)]
+    pieces = [one for one in reached_from(function) if one.kind not in (*FILES, UNCOMPARED)]
     own = {OWN_CODE: function.number, DEFAULT: function.default, VERSION: function.version or 1}
     return own | {one.name: one.number for one in pieces}
-
-
-def outline_of_root(program):
-    """The root also depends on the modules that it imports inside its code, unless another function does so too."""
-    shared = {piece for function in program.functions for piece in reached_from(function)}
-    modules = [one for one in reached_from(program.root) if one.kind is IMPORT and one not in shared]
-    return outline_of(program.root) | {one.name: one.number for one in modules}
 
 
 def changes_since(outline, function):
@@ -59,7 +52,7 @@ class Call:
     Args:
         function: what is called.
         arguments: what the call is given.
-        files: the size and the time of each file that exists when the call is looked up, by its path.
+        files: the contents of each file that exists when the call is looked up, by its path.
         results: those of its entry, the one that was used last first. The call changes this list.
     """
 
@@ -69,11 +62,9 @@ class Call:
         self.numbers = {name: one.number for name, one in self._pieces.items()}
         self._state = outline_of(function)
         self._global_files = {
-            name: files[Path(*one.files())]
-            for name, one in self._pieces.items()
-            if one.kind is FILE_IN_GLOBAL
+            name: files[Path(*one.files())] for name, one in self._pieces.items() if one.kind in FILES
         }
-        self._inputs = {VERSION} if function.takes_option else {VERSION, DEFAULT}
+        self._inputs = {VERSION} if _gives_option(function, arguments) else {VERSION, DEFAULT}
         values = arguments[1]["all"] if isinstance(arguments[1], dict) else arguments
         self._own_files = {one: files.get(one) for one in values if isinstance(one, Path)}
 
@@ -93,7 +84,11 @@ class Call:
     def keep(self, value, numbers, files):
         """Store a result, given the numbers that the function has seen and the files after the call."""
         own_files = {path: files.get(path) for path in self._own_files}
-        others = [] if value.returned is None else [one for one in self.results if one.state != self._state]
+        # An edit of an input may be undone. A file that the earlier call has written would not come back.
+        writes = value.content is not None
+        others = [one for one in self.results if not (writes and one.state == self._state)]
+        if value.returned is None:
+            others = []
         known = self._state if numbers == self.numbers else self._inputs
         state = {name: self._state[name] for name in known}
         self.results[:] = [Result(value, state, numbers, own_files, self._global_files), *others][:KEPT]
@@ -110,12 +105,19 @@ class Call:
         nearest = [one for some in (self.results, usable) for one in self._nearest(some, self._obstacles)]
         return {Reason(names, not names & self._inputs) for names in map(self._obstacles, nearest) if names}
 
+    def changed_own_files(self):
+        """Return the files of this call that are all that keeps it from taking some result."""
+        results = [one for one in self.results if not self._obstacles(one)]
+        return {
+            path for one in results for path, then in one.own_files.items() if self._own_files[path] != then
+        }
+
     def reasons_against(self, result):
         """Return what keeps the call from taking a result, its own files included."""
         return self._obstacles(result) | ({OWN_FILES} if result.own_files != self._own_files else set())
 
     def changes_since_last_use(self):
-        return self._differences_of_code(self.results[0])
+        return self._differences_of_code(self.results[0]) or frozenset({A_FILE})
 
     # Comparing
 
@@ -149,4 +151,12 @@ class Cache:
         self._entries = defaultdict(list)
 
     def call(self, function, arguments, files):
-        return Call(function, arguments, files, self._entries[repr(arguments)])
+        is_default = function.takes_option and not _gives_option(function, arguments)
+        return Call(
+            function, arguments, files, self._entries[repr(arguments[:-1] if is_default else arguments)]
+        )
+
+
+def _gives_option(function, arguments):
+    """An argument that equals its default counts as left out."""
+    return function.takes_option and arguments[-1] != function.default

@@ -7,6 +7,7 @@ The lines about the changes since an unfinished run come before any call, and so
 
 import re
 from collections import Counter, defaultdict
+from pathlib import Path
 
 from tests.generated.cached_programs import probe
 from tests.generated.cached_programs.differences import require
@@ -23,6 +24,7 @@ _LINES = {
     ),
     GOES_BACK: rf"(?:{_SOME})?(\w+) (?:takes its|take their) results from before the change of (.+)\.(){NO_EFFECTS}",
 }
+_OWN_FILE = r"(\w+) runs again where a file has changed, beginning with (.+)\."
 _UNSET = " was set by root and is unset now"
 _CHANGES = [
     (BEGINS_ANEW, rf"Beginning anew, because (.+?)(?:{_UNSET})?\.()"),
@@ -51,6 +53,7 @@ class Output:
 
     Attributes:
         lines: by topic and function, the reason that is given, and whether its list of names is shortened.
+        files: by function, the file of one call that is given as the reason.
         named: by function, the pieces that its warnings name.
         changes: by topic and function, what is said to have changed since the unfinished run.
         dropped: by function, how many unfinished calls a new beginning is said to have dropped.
@@ -59,10 +62,17 @@ class Output:
     def __init__(self, stderr, *, follows_unfinished, has_fault):
         self.lines, self.named = {}, defaultdict(set)
         self._allowed, self._needed = defaultdict(set), set()
+        self.files, self._changed_files, self._needs_file = {}, defaultdict(set), set()
         self._may_name, self._must_name = defaultdict(set), defaultdict(set)
         self.changes, self._has_shortened_changes = defaultdict(set), False
         self.dropped, self._others = Counter(), []
-        readers = (self._read_warning, self._read_line, self._read_changes, self._read_dropped)
+        readers = (
+            self._read_warning,
+            self._read_line,
+            self._read_file,
+            self._read_changes,
+            self._read_dropped,
+        )
         for line in stderr.splitlines():
             is_expected = follows_unfinished and line.startswith("Continuing the run of ")
             is_expected |= has_fault and line.startswith(probe.LOGGED_OF_TASK)
@@ -71,7 +81,7 @@ class Output:
 
     def _read_warning(self, line):
         """Return whether it is a warning that names a function, and pieces for the first time."""
-        function, pieces = re.search(r"'([a-z]+_\d)'", line), set(_PIECE.findall(line))
+        function, pieces = re.search(r"'([a-z]+_\d)'", line), pieces_in(line)
         if not (line.startswith(probe.LOGGED) and function and pieces) or pieces & self.named[function[1]]:
             return False
         self.named[function[1]] |= pieces
@@ -85,6 +95,13 @@ class Output:
                 require(line.startswith(_SOME) == is_second, "only a second line is about some calls", line)
                 self.lines[topic, match[1]] = Reason(_names_in(match[2]), bool(match[3])), _is_shortened(line)
                 return True
+        return False
+
+    def _read_file(self, line):
+        """Return whether it is the first line that names a file of one call of a function."""
+        if (match := re.fullmatch(_OWN_FILE, line)) and match[1] not in self.files:
+            self.files[match[1]] = Path(match[2])
+            return True
         return False
 
     def _read_changes(self, line):
@@ -123,6 +140,11 @@ class Output:
         if is_needed:
             self._needed.add((topic, function.name))
 
+    def allow_files(self, function, paths, *, is_needed):
+        self._changed_files[function.name] |= paths
+        if paths and is_needed:
+            self._needs_file.add(function.name)
+
     def allow_warning(self, function, pieces, *, is_needed):
         self._may_name[function.name] |= pieces
         if is_needed:
@@ -140,11 +162,20 @@ class Output:
                 for one in allowed
             )
             require(is_true, "a line with a wrong reason", f"{key} {said}\n  expected one of: {allowed}")
+        for function in sorted(self._needs_file - self.files.keys()):
+            # After a reason for all calls of a function, nothing is said of single ones.
+            require((RUNS_AGAIN, function) in self.lines, "no line names the file of a call", function)
+        for function, path in self.files.items():
+            require(path in self._changed_files[function], "a line with a wrong file", f"{function} {path}")
         for function, pieces in self._must_name.items():
             require(pieces <= self.named[function], "a warning is missing", f"{function} {sorted(pieces)}")
         for function, pieces in self.named.items():
             require(pieces <= self._may_name[function], "a warning that nothing calls for", function)
         require(not self._others, "other output", self._others)
+
+
+def pieces_in(text):
+    return set(_PIECE.findall(text))
 
 
 def _is_shortened(line):

@@ -38,7 +38,12 @@ CODE = [
     Kind("@ = #", "@"),
     Kind("@ = {'a': [#]}", "@['a']"),
     Kind("@ = {'a', 'b', 'c#'}", "sorted(@)"),
-    # A logger and a client are not compared, and call for no warning. The client never connects.
+    Kind(
+        "def @():\n    import @_module\n    return @_module.get()",
+        "@()",
+        ("@_module.py", "def get():\n    return #\n"),
+    ),
+    # A logger and a client are no reason to refuse a function. The client never connects.
     Kind("@_log = logging.getLogger('@')\ndef @():\n    @_log.debug('a call')\n    return [#, $]", "@()"),
     Kind("@_api = http.client.HTTPConnection('localhost')\ndef @():\n    return [#, @_api.port, $]", "@()"),
 ]
@@ -51,20 +56,16 @@ SETTINGS = [
 ]
 """These take their number from the environment."""
 
-FILE_IN_GLOBAL = Kind("@ = Path('@.txt')", "@.read_text()", ("@.txt", "#"))
-
-UNCOMPARED = [
-    # A `struct.Struct` would not do, because Python shows its size as an attribute.
-    Kind("@ = hashlib.sha256(b'#')", "@.hexdigest()[:4]"),
-    IMPORT := Kind(
-        "def @():\n    import @_module\n    return @_module.get()",
-        "@()",
-        ("@_module.py", "def get():\n    return #\n"),
-    ),
+NAMES_OF_FILES = [
     Kind("@ = '@.txt'", "Path(@).read_text()", ("@.txt", "#")),
     Kind("def @():\n    return Path('@.txt').read_text()", "@()", ("@.txt", "#")),
 ]
-"""The cache cannot see the number of these, and has to say so."""
+FILES = [Kind("@ = Path('@.txt')", "@.read_text()", ("@.txt", "#")), *NAMES_OF_FILES]
+"""These read their number from a file."""
+
+# A `struct.Struct` would not do, because Python shows its size as an attribute.
+UNCOMPARED = Kind("@ = hashlib.sha256(b'#')", "@.hexdigest()[:4]")
+"""The cache cannot see this number. It has to refuse a function that reaches the piece and has no `version`."""
 
 SET_IN_MAIN_BLOCK = Kind("@ = 0", "@")
 """The main block of the script sets this global to its number. A pool process skips that block, and sees 0."""
@@ -111,3 +112,7 @@ class Piece:
 def reached_from(user):
     """Return the pieces that a function or a piece uses, directly or through others."""
     return list(dict.fromkeys(piece for one in user.uses for piece in (one, *reached_from(one))))
+
+
+def uncompared_names(user):
+    return {one.name for one in reached_from(user) if one.kind is UNCOMPARED}

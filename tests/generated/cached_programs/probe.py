@@ -59,9 +59,7 @@ def _orders():
 
 
 def _put(path, content):
-    """Write a file with the time of the run, because two runs may fall into one tick of the file system's clock."""
     path.write_text(content)
-    os.utime(path, (_orders()["time"],) * 2)
     return path
 
 

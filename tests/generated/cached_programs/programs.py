@@ -10,13 +10,14 @@ from random import Random
 
 from tests.generated.cached_programs.pieces import (
     CODE,
-    FILE_IN_GLOBAL,
+    FILES,
     MODULES,
     SET_IN_MAIN_BLOCK,
     SETTINGS,
     UNCOMPARED,
     Piece,
     reached_from,
+    uncompared_names,
 )
 
 SCRIPT = MODULES[-1]
@@ -48,7 +49,10 @@ FLAG = "FLAG"
 """A global that the root sets to 1 for one of its children. It is 0 in a run that does not call the root."""
 
 MOST_UNCOMPARED = 3
-"""A warning would shorten a longer list of names."""
+"""An error would shorten a longer list of names."""
+
+FIRST_PIECE = 10
+"""No argument has such a number. A file with an argument in its name would count as one of the call's own files."""
 
 
 @dataclass(eq=False)
@@ -66,6 +70,11 @@ class Function:
     default: int = 0
     number: int = 0
     comments: int = 0
+
+    @property
+    def is_refused(self):
+        """Whether a call that misses has to fail, because the function reads what cannot be compared."""
+        return self.cache is True and not self.version and bool(uncompared_names(self))
 
     def dependencies(self):
         """Return an expression for a text of all that the function depends on."""
@@ -117,10 +126,10 @@ class Program:
     def __init__(self, chance: Random, *, has_pool, share_of_arguments):
         self._chance, self._share_of_arguments = chance, share_of_arguments
         self.pieces = []
-        for number, module in enumerate(sorted(chance.choices(range(len(MODULES)), k=chance.randint(4, 8)))):
+        for module in sorted(chance.choices(range(len(MODULES)), k=chance.randint(4, 8))):
             kind = self._draw_kind()
             uses = self._some_pieces() if "$" in kind.definition else []
-            self.pieces.append(Piece(f"PIECE_{number}", kind, MODULES[module], uses, chance.random() < 0.3))
+            self.pieces.append(Piece(self._next_name(), kind, MODULES[module], uses, chance.random() < 0.3))
         self._share_of_cached = chance.choice([0, 0.5, 0.5, 0.8, 1, 1])
         self.stages, has_path = [], True
         for number in range(chance.randint(1, 3)):
@@ -131,10 +140,10 @@ class Program:
         self.last = self._draw_function("gather" if has_path else "join", 0)
         self.functions = [*self.checks, *self.stages, self.last]
         # The specification leaves open whether an edit of a file is a change of the root.
-        uses = [one for one in self._some_pieces() if not _reads_file_in_global(one)]
+        uses = [one for one in self._some_pieces() if not _reads_file(one)]
         self.root = Function("root", "root", uses)
         if has_pool:
-            name = f"PIECE_{len(self.pieces)}"
+            name = self._next_name()
             self.pieces.append(Piece(name, SET_IN_MAIN_BLOCK, SCRIPT, number=chance.randint(0, 1)))
             in_pool = chance.choice([one for one in self.functions if one.cache] or self.functions)
             for function in self.functions:
@@ -147,10 +156,13 @@ class Program:
     def draw_cache(self):
         return "arguments" if self._chance.random() < self._share_of_arguments else True
 
+    def _next_name(self):
+        return f"PIECE_{FIRST_PIECE + len(self.pieces)}"
+
     def _draw_kind(self):
-        has_room = sum(one.kind in UNCOMPARED for one in self.pieces) < MOST_UNCOMPARED
-        groups = [CODE, SETTINGS, [FILE_IN_GLOBAL], UNCOMPARED]
-        [group] = self._chance.choices(groups, [12, 4, 1, 3 * has_room])
+        has_room = sum(one.kind is UNCOMPARED for one in self.pieces) < MOST_UNCOMPARED
+        groups = [CODE, SETTINGS, FILES, [UNCOMPARED]]
+        [group] = self._chance.choices(groups, [13, 4, 3, has_room])
         return self._chance.choice(group)
 
     def _draw_function(self, kind, number):
@@ -160,6 +172,8 @@ class Program:
             function.cache = self.draw_cache()
             # A twin that writes a file could do so while the next stage reads that file.
             function.is_called_twice = FUNCTIONS[kind][1] != "Path" and chance.random() < 0.3
+        if function.is_refused and chance.random() < 0.5:
+            function.version = 1
         return function
 
     def _some_pieces(self):
@@ -227,5 +241,5 @@ class Program:
         )
 
 
-def _reads_file_in_global(piece):
-    return any(one.kind is FILE_IN_GLOBAL for one in (piece, *reached_from(piece)))
+def _reads_file(piece):
+    return any(one.kind in FILES for one in (piece, *reached_from(piece)))

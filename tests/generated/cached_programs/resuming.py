@@ -7,17 +7,16 @@ There is one question: would beginning anew repeat a completed uncached call?
 - Otherwise the run goes on. It keeps the plan of its root and the results of its completed tasks, and names what has
   changed since those ran. All other calls see the present code and files.
 
-Only the cache looks at files, and warns of the pieces that cannot be compared. So a run need not name such changes if
-they concern the root or an uncached call.
+Only the cache looks at files. So a run need not name a changed file that concerns the root or an uncached call.
 """
 
 from collections import Counter, defaultdict
 from pathlib import Path
 
 from tests.generated.cached_programs.differences import require
-from tests.generated.cached_programs.judging import uncompared_pieces
-from tests.generated.cached_programs.model import OWN_FILES, changes_since, outline_of_root
+from tests.generated.cached_programs.model import OWN_FILES, changes_since, outline_of
 from tests.generated.cached_programs.output import BEGINS_ANEW, IS_KEPT
+from tests.generated.cached_programs.pieces import NAMES_OF_FILES, reached_from
 from tests.generated.cached_programs.programs import FLAG, TWIN
 
 
@@ -26,7 +25,7 @@ class Resuming:
 
     Args:
         story: has the program and the tasks of the unfinished run. Without tasks, the root has made no plan yet.
-        files: the size and the time of each file before the run.
+        files: the contents of each file before the run.
 
     Attributes:
         goes_on: whether the run keeps a plan.
@@ -39,7 +38,7 @@ class Resuming:
         self._unsafe = [
             name for name, one in self._done.items() if not (one.was_cached and functions[name].cache)
         ]
-        now = outline_of_root(story.program) if story.tasks else {}
+        now = outline_of(story.program.root) if story.tasks else {}
         self._root_edits = {name for name, number in now.items() if number != story.root_outline[name]}
         self._unset = {FLAG for name in self._left if functions[name].reads_flag}
         self._has_cached_calls = any(one.cache for one in functions.values())
@@ -54,7 +53,7 @@ class Resuming:
             needed[IS_KEPT, "root"] = self._root_edits | self._unset
             for name, done in self._done.items():
                 function = self._functions[name]
-                must, may = self._changes_of(function, done, output)
+                must, may = self._changes_of(function, done)
                 needed[IS_KEPT, function.name] |= must
                 allowed[IS_KEPT, function.name] |= may
         elif not self._has_cached_calls:
@@ -69,7 +68,7 @@ class Resuming:
         kind = "the root is called again" if self.goes_on else "the run does not begin anew"
         require(begun["root"] == (not self.goes_on), kind, f"{begun['root']} calls of the root")
 
-    def _changes_of(self, function, done, output):
+    def _changes_of(self, function, done):
         """Return what a run that keeps a completed call has to name, and what else it may name."""
         edits = changes_since(done.outline, function)
         has_lost_file = isinstance(done.value.returned, Path) and done.value.returned not in self._files
@@ -79,11 +78,12 @@ class Resuming:
         call = self._cache.call(function, done.arguments, self._files)
         is_up_to_date = done.value.returned in [one.value.returned for one in call.fitting()]
         # A call that ran without the cache is not compared with the entry of an earlier one.
-        is_compared = is_up_to_date and done.result is not None
-        output.allow_warning(function, uncompared_pieces(function), is_needed=is_compared)
         if done.result is None:
             return edits if function.cache is True else set(), true
         reasons = set() if is_up_to_date else call.reasons_against(done.result)
+        # These lines name a file only by the global that has its `Path`.
+        unnamed = {one.name for one in reached_from(function) if one.kind in NAMES_OF_FILES}
+        reasons = {OWN_FILES if name in unnamed else name for name in reasons}
         # One reason for a call is enough, and a change of the function goes before one of the call's own files.
         return reasons - {OWN_FILES} or reasons, reasons | true
 

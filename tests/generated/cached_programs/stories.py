@@ -17,9 +17,9 @@ from typing import NamedTuple
 from tests.generated.cached_programs import probe
 from tests.generated.cached_programs.differences import DifferenceError, expect
 from tests.generated.cached_programs.edits import Editor, Folders
-from tests.generated.cached_programs.judging import Judge
+from tests.generated.cached_programs.judging import Judge, is_refusal
 from tests.generated.cached_programs.launching import importing_from, launch, stored_tasks
-from tests.generated.cached_programs.model import Cache, outline_of_root
+from tests.generated.cached_programs.model import Cache, outline_of
 from tests.generated.cached_programs.output import Output
 from tests.generated.cached_programs.programs import SCRIPT, Program
 from tests.generated.cached_programs.resuming import Resuming
@@ -108,20 +108,21 @@ class Story:
         if not goes_on:
             self._forget_unfinished_calls()
             self._inputs, self._plan, self.done = self.folders.inputs(), None, {}
-            self.root_outline = outline_of_root(self.program)
+            self.root_outline = outline_of(self.program.root)
         if may_go_wrong:
             orders["fault"] = self._draw_fault(is_process=is_process)
         self.told.append(f"{'going on' if goes_on else 'run'}{' as a process' * is_process}: {orders}")
 
         run = self._launch(orders, is_process=is_process)
         self.told += [f"    {line}" for line in run.stderr.splitlines()]
-        has_fault = any(probe.is_due(orders["fault"], *one) for one in run.trace)
-        output = Output(
-            run.stderr, follows_unfinished=self._is_unfinished, has_fault=has_fault or self._is_unfinished
-        )
-        resuming.check(run, output)
-        expect("the ending", run.ending, orders["fault"][0] if has_fault else "returned")
         self.tasks = stored_tasks(self.folders.real)
+        ending = "failure" if any(map(is_refusal, self.tasks.values())) else "returned"
+        if any(probe.is_due(orders["fault"], *one) for one in run.trace):
+            ending = orders["fault"][0]
+        has_fault = ending != "returned" or self._is_unfinished
+        output = Output(run.stderr, follows_unfinished=self._is_unfinished, has_fault=has_fault)
+        resuming.check(run, output)
+        expect("the ending", run.ending, ending)
         judge = Judge(self, run, output, before)
         expected = self._run_plain(orders, judge)
         judge.finish()
@@ -133,6 +134,7 @@ class Story:
         self.counts.update({"runs": 1, "silent runs": not run.stderr, "continued runs": goes_on})
         self.counts.update({"kills": run.ending == "kill", "failures": run.ending == "failure"})
         self.counts.update(f"lines that a function {topic}" for topic, _function in output.lines)
+        self.counts["lines that name the file of a call"] += len(output.files)
         self._last_option = orders["option"]
 
     def _end_run(self):
@@ -163,7 +165,7 @@ class Story:
         self._last_versions = versions
         return {
             "option": self._editor.option,
-            "time": self.folders.tick(),
+            "hash seed": self.folders.tick(),
             "slots": self._chance.choice([1, 3]),
             "fresh": self._chance.random() < 0.05 or needs_fresh,
             "fault": None,
@@ -190,7 +192,7 @@ class Story:
     def _environment(self, orders):
         return self.program.environment() | {
             probe.ORDERS: json.dumps(orders),
-            "PYTHONHASHSEED": str(orders["time"]),
+            "PYTHONHASHSEED": str(orders["hash seed"]),
         }
 
     def _launch(self, orders, *, is_process=False):
