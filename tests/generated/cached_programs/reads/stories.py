@@ -83,13 +83,14 @@ class ReadsStory:
 
     def _draw_edit(self, *, may_keep_time):
         chance = self._chance
-        use = chance.choice([one for one in self._program.uses if one.way.files or one.way.optional])
+        uses = [one for one in self._program.uses if one.way.files or one.way.optional]
+        [use] = chance.choices(uses, [3 if one.way.keeps else 1 for one in uses])
         optional = use.paths(use.way.optional, self._keys)
         name = chance.choice(use.paths(use.way.files, self._keys) + optional)
         is_deleted = name in optional and self._contents.get(name) and chance.random() < 0.6
-        # Python itself takes a module with the same size and time for unchanged.
+        # Python and Jinja themselves take a file with the same time for unchanged.
         times = [self._tick()]
-        if not name.endswith(".py"):
+        if not (name.endswith(".py") or use.way.reloads):
             times += [None, self._times.get(name)] if may_keep_time else [None]
         return name, None if is_deleted else self._new_content(name), chance.choice(times)
 
@@ -162,6 +163,9 @@ class ReadsStory:
         return answers
 
     def _run(self, *, is_long_lived):
+        if is_long_lived and self._chance.random() < 0.5:
+            # A process that has only hits loads nothing that could go out of date.
+            self._edit_code()
         self._save_program()
         rounds, slots = self._draw_rounds(is_long_lived=is_long_lived), self._chance.choice([1, 1, 3])
         is_process = self._chance.random() < self._mix.processes

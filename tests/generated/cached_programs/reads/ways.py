@@ -160,14 +160,17 @@ _MEMOS = {
     "    return WAY_POOL.submit(WAY_read, name).result()",
     "import_module": "def WAY_load(name):\n    return importlib.import_module(f'WAY.{name}').TEXT",
 }
-if find_spec("jinja2"):
-    _MEMOS |= {
-        f"Jinja with auto_reload={reloads}": "import jinja2\n"
-        f"WAY_ENV = jinja2.Environment(loader=jinja2.FileSystemLoader('WAY'), auto_reload={reloads})\n"
-        "def WAY_load(name):\n"
-        "    return WAY_ENV.get_template(f'{name}.txt').render()"
-        for reloads in (True, False)
-    }
+for _reloads in (True, False):
+    if find_spec("jinja2"):
+        _MEMOS[f"Jinja with auto_reload={_reloads}"] = (
+            "import jinja2\n"
+            f"WAY_ENV = jinja2.Environment(loader=jinja2.FileSystemLoader('WAY'), auto_reload={_reloads})\n"
+            "def WAY_load(name):\n"
+            "    return WAY_ENV.get_template(f'{name}.txt').render()"
+        )
+    else:
+        # Another memo takes its place, so that a seed draws the same story everywhere.
+        _MEMOS[f"stand-in {int(_reloads)} for Jinja"] = _MEMOS["functools.cache"]
 
 _USES_OF_MEMO = {
     "one file": ("WAY_load('all')", _SHARED),
