@@ -452,11 +452,10 @@ class DurableQueue(QueueBase):
             rerun_interrupted: with True, a task that a crash interrupts runs again, and no attempt is used up. With
                 False, a crash or a stop that cuts the task off fails it, whatever its retries. If neither you nor the
                 queue say, a task function runs again, and for a task class the crash counts as a failed attempt.
-            cache: whether to skip a call that has returned before, if its arguments, files and code are unchanged. Use
-                it only for a function whose result depends on nothing else. The files are each `Path` among the
-                arguments and in the result, so return each file that the function writes. The code includes the
-                functions, classes and plain globals that the function uses from your own modules. With ``"arguments"``,
-                code and globals do not count, so increase `version` when the results are out of date.
+            cache: whether to skip a call that has returned before, if its arguments, its code, the globals that it
+                reads and the files that it has read are unchanged. Use it only for a function whose result depends on
+                nothing else, and return the path of each file that the function writes. With ``"arguments"``, only the
+                arguments and the files that they name count, so increase `version` when the results are out of date.
             cache_by: a function that says which call this is, for an effect that must happen only once. It takes some
                 of the task's arguments by name, such as ``lambda address, campaign: (address, campaign)``. A call is
                 skipped if one with the same value and `version` has completed, and gets that call's result. Nothing
@@ -484,8 +483,7 @@ class DurableQueue(QueueBase):
                 tasks still run.
             version: the version of the arguments, counted from 1, which is stored with each task. A task of a newer
                 version waits for a program that knows that version. With another version, a cached function runs again.
-                Giving a version also turns off the cache's warnings about globals, modules and file names in the code.
-                The warning about a `str` argument that names a file stays.
+                Only with a version, even 1, may a cached function use an object whose contents cannot be compared.
             migrate: a function that gets the stored arguments as a dict and their version, and returns the arguments
                 for the next version. It may change the dict. It is called before each attempt of an older task, once
                 for each missing version. If it raises, the task fails. Without it, older arguments are decoded as they
@@ -1523,7 +1521,7 @@ class DurableQueue(QueueBase):
 
         Args:
             calls: a call of a function with `cache` or `cache_by`, or a list of such calls. With `cache_by`, the value
-                identifies the call. With `cache`, spell the arguments as before, and leave out the same defaults.
+                identifies the call. With `cache`, the arguments do.
                 A relative `Path` needs the same working directory.
 
         Returns:

@@ -13,7 +13,7 @@ from durable_queue._cache.cache import Cache, Miss
 from durable_queue._cache.calls import IdentifiedCall, identify
 from durable_queue._cache.entries import results_in, text_of
 from durable_queue._cache.equal_calls import AnyCall
-from durable_queue._cache.reads.events import unobserved
+from durable_queue._cache.reads.hook import unobserved
 from durable_queue._core.engine.attempts.local import Services
 from durable_queue._core.engine.handlers.backend import HandlerReturn
 from durable_queue._core.engine.notices import cache_skips_effect

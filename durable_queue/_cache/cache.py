@@ -15,7 +15,7 @@ from durable_queue._cache.drift import Degree
 from durable_queue._cache.entries import Result
 from durable_queue._cache.equal_calls import AnyCall
 from durable_queue._cache.lookups import Lookups, refusal_of
-from durable_queue._cache.reads import events
+from durable_queue._cache.reads import hook
 from durable_queue._cache.reads.callers import Function
 from durable_queue._cache.reads.observation import Observation
 from durable_queue._cache.reads.read import NOTHING, Observed
@@ -52,7 +52,7 @@ class Miss:
     def end_observation(self) -> None:
         """Note that its function has returned or raised."""
         if self.observation is not None:
-            events.end(self.observation)
+            hook.end(self.observation)
 
     def look_after(self, value: object, elsewhere: Observed | None = None) -> None:
         """Have the watch give its verdict. This may block as long as the disk does."""
@@ -140,7 +140,7 @@ class Cache:
         observation = Observation(function, [vars(miss.call.arguments) for miss in misses])
         for position, miss in enumerate(misses):
             miss.observation, miss.position = observation, position
-        events.begin(observation)
+        hook.begin(observation)
 
     async def _has_steps(self, task: StoredTask) -> bool:
         read = partial(self.lookups.storage.get_step_names, task)

@@ -96,12 +96,14 @@ def blind_spots_of(call: CachedCall, result: Result) -> list[str]:
         return found
     for code in state.codes:
         found += code.new_since_0_9_0()
-        named = (text for text in code.file_names if not is_left_out(text, is_named_by_user=False))
-        found += filter(is_uncompared, named)
+        named = (text for text in code.all_file_names() if not is_left_out(text, is_named_by_user=False))
+        files = list(filter(is_uncompared, named))
         if notes.joined_names is None and call.stored_at is not None:
             # The call may have written such a file, so only a later change tells that the result may be out of date.
             joined = filter(is_uncompared, code.files_in_folders())
-            found += (path for path in joined if os.path.getmtime(path) > call.stored_at.timestamp())  # noqa: PTH204
+            files += (path for path in joined if os.path.getmtime(path) > call.stored_at.timestamp())  # noqa: PTH204
+        if files:
+            found.append("a file that its code names")
     found += notes.joined_names or ()
     found += (f"the file in {state.paths.get(path, 'a global')}" for path in result.changed_paths)
     return list(dict.fromkeys(found))

@@ -4,17 +4,21 @@ A file is compared by its contents. Its size, its times and its number only save
 so are the contents. That does not hold for a file that was changed a moment ago, because a further change within the
 same tick of the disk's clock keeps all of them. As in git, such a file is read again.
 
-The functions here may block as long as the disk does.
+The functions here may block as long as the disk does. They keep their own references to the functions of `os`, because
+the test of a cached function may patch those, and may count their calls.
 """
 
-# ruff: noqa: PTH100, PTH116, PTH123 - making a Path takes longer than the call
+# ruff: noqa: PTH100, PTH116 - making a Path takes longer than the call
 
 import hashlib
 import os
 import re
 import stat
 from functools import lru_cache
-from typing import BinaryIO, NamedTuple
+from io import FileIO
+from os import fstat, lstat
+from os import stat as status_of
+from typing import NamedTuple
 
 from durable_queue._core.clock import SystemQueueClock
 
@@ -24,11 +28,26 @@ MOST_BYTES = 128 * 2**20
 QUICK_BYTES = 256 * 2**10
 """A file up to this size is read in less time than a write to the storage takes."""
 
-_WITH_LOCKS = (".db", ".db3", ".sqlite", ".sqlite3", ".duckdb", ".lock", "-wal", "-shm", "-journal", "-runs")
+_WITH_LOCKS = (
+    ".db",
+    ".db3",
+    ".sqlite",
+    ".sqlite3",
+    ".duckdb",
+    ".gpkg",
+    ".mbtiles",
+    ".lock",
+    "-wal",
+    "-shm",
+    "-journal",
+    "-runs",
+)
 """These files are never opened, because closing a file releases all POSIX locks that the process has on it."""
 
-_never_closed: dict[tuple[int, int], BinaryIO] = {}
-"""The databases that have an unusual name, and so were opened."""
+_never_closed: dict[tuple[int, int], FileIO] = {}
+"""The first databases that have an unusual name, and so were opened. A program has no locks on hundreds of them."""
+
+_MOST_OPEN = 20
 
 _FILE_NAME = re.compile(r"([A-Za-z]:)?[^\n:]*[^\s./\\](\.\d?[A-Za-z]\w{0,7}|[/\\][\w-]+)")
 _LONGEST_NAME = 500
@@ -54,6 +73,11 @@ class FileState(NamedTuple):
     modified: int | None
     digest: str = ""
     stamp: str = ""
+
+    @property
+    def changed(self) -> int:
+        """When the file was last changed in any way, as far as this state tells."""
+        return max(self.modified or 0, int(self.stamp.partition(" ")[0] or 0))
 
     def as_unknown(self) -> FileState:
         """Return a state that no file has, for a file whose contents at the time of the call are lost."""
@@ -93,7 +117,7 @@ def state_of(path: str, *, resolves: bool = True) -> FileState:
     else:
         resolved = os.path.realpath(path) if resolves else ""
         try:
-            found = os.stat(path)
+            found = status_of(path)
         except FileNotFoundError, NotADirectoryError:
             return FileState(path, resolved, None, None)
         if not stat.S_ISREG(found.st_mode):
@@ -102,6 +126,14 @@ def state_of(path: str, *, resolves: bool = True) -> FileState:
     has_stamp = os.name == "posix" or found.st_size > QUICK_BYTES
     stamp = f"{found.st_ctime_ns} {found.st_ino}" if has_stamp else ""
     return FileState(path, resolved, found.st_size, found.st_mtime_ns, stamp=stamp)
+
+
+def kind_of(path: str) -> str:
+    """Return "file" or "folder" for what is at a path, and an empty text if nothing is there."""
+    try:
+        return "folder" if stat.S_ISDIR(status_of(path).st_mode) else "file"
+    except OSError, ValueError:
+        return ""
 
 
 def state_or_none(path: str, *, resolves: bool = True) -> FileState | None:
@@ -120,9 +152,9 @@ def _regular_file_without_links(path: str) -> os.stat_result | None:
     end = 0
     try:
         while (end := path.find("/", end + 1)) > 0:
-            if stat.S_ISLNK(os.lstat(path[:end]).st_mode):
+            if stat.S_ISLNK(lstat(path[:end]).st_mode):
                 return None
-        found = os.lstat(path)
+        found = lstat(path)
     except OSError:
         return None
     return found if stat.S_ISREG(found.st_mode) else None
@@ -155,29 +187,30 @@ def with_digest(state: FileState) -> FileState:
 
 def _is_settled(state: FileState) -> bool:
     """Whether the disk's clock has moved on since the last change. Some disks count in steps of two seconds."""
-    modified, changed = state.modified or 0, int(state.stamp.partition(" ")[0] or 0)
-    step = 20_000_000 if changed % 10**9 or modified % 10**9 else 2 * 10**9
-    return now_on_disk() - max(modified, changed) > step
+    step = 20_000_000 if state.changed % 10**9 else 2 * 10**9
+    return now_on_disk() - state.changed > step
 
 
 def _read_digest(state: FileState) -> str | None:
     """Return the digest of a file, which is empty for a database; None if the file has left this state."""
-    found = os.stat(state.path)
+    found = status_of(state.path)
     if (found.st_dev, found.st_ino) in _never_closed:
         return ""
-    file = open(state.path, "rb")  # noqa: SIM115 - a database stays open
-    if file.peek().startswith(b"SQLite format 3\0") and os.name == "posix":
+    file = FileIO(state.path)
+    start = file.read(QUICK_BYTES)
+    is_sqlite = start.startswith(b"SQLite format 3\0")
+    if is_sqlite and os.name == "posix" and len(_never_closed) < _MOST_OPEN:
         _never_closed[found.st_dev, found.st_ino] = file
         return ""
     with file:
-        is_small = found.st_size <= QUICK_BYTES
-        digest = hashlib.sha256(file.read()) if is_small else hashlib.file_digest(file, "sha256")
-        after = os.fstat(file.fileno())
-    return (
-        digest.hexdigest()[:32]
-        if (after.st_size, after.st_mtime_ns) == (state.size, state.modified)
-        else None
-    )
+        if is_sqlite:
+            return ""
+        digest = hashlib.sha256(start)
+        while piece := file.read(QUICK_BYTES):
+            digest.update(piece)
+        after = fstat(file.fileno())
+    is_same = (after.st_size, after.st_mtime_ns) == (state.size, state.modified)
+    return digest.hexdigest()[:32] if is_same else None
 
 
 _known_digest = lru_cache(maxsize=1024)(_read_digest)

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any
 
 from durable_queue._cache.code.code import Code
-from durable_queue._cache.reads import events
+from durable_queue._cache.reads import hook
 from durable_queue._cache.reads.callers import Function
 from durable_queue._cache.reads.observation import Observation
 from durable_queue._cache.reads.read import NOTHING
@@ -34,10 +34,10 @@ class CallInPool:
         self._observation = Observation(function, [vars(arguments)])
 
     def __enter__(self) -> None:
-        events.begin(self._observation)
+        hook.begin(self._observation)
 
     def __exit__(self, *_: object) -> None:
-        events.end(self._observation)
+        hook.end(self._observation)
 
     def added_to(self, returned: HandlerReturn) -> HandlerReturn:
         """Return what the function has returned, with all that the queue's cache needs."""

@@ -1,17 +1,25 @@
 """What is stored of the names that a call has found on the disk, and how that is compared later.
 
-The functions here may block as long as the disk does.
+What `files` says of blocking and of patches holds here too.
 """
 
-# ruff: noqa: PTH110, PTH112, PTH118, PTH119, PTH207, PTH208 - making a Path takes longer than the call
+# ruff: noqa: PTH118, PTH119, PTH207, PTH208 - making a Path takes longer than the call
 
-import glob
 import hashlib
 import os
 from collections.abc import Iterable
+from glob import iglob
+from os import listdir, walk
 from typing import NamedTuple
 
-from durable_queue._cache.files import QUICK_BYTES, FileState, is_database, state_or_none, with_digest
+from durable_queue._cache.files import (
+    QUICK_BYTES,
+    FileState,
+    is_database,
+    kind_of,
+    state_or_none,
+    with_digest,
+)
 
 # The kinds of listings, which are stored.
 FOLDER = "folder"
@@ -47,15 +55,15 @@ def listing_of(kind: str, path: str) -> Listing | None:
     """Return the answer that the disk gives now; None if it gives none."""
     try:
         if kind == PRESENCE:
-            digest = ("folder" if os.path.isdir(path) else "file") if os.path.exists(path) else ""
-        elif kind in (FOLDER, TREE) and not os.path.isdir(path):
+            digest = kind_of(path)
+        elif kind in (FOLDER, TREE) and kind_of(path) != "folder":
             digest = ""
         elif kind == FOLDER:
-            digest = _digest(filter(_counts, os.listdir(path)))
+            digest = _digest(filter(_counts, listdir(path)))
         elif kind == TREE:
             return None if (files := files_below(path)) is None else tree_of(path, files)
         else:
-            names = glob.iglob(path, recursive=True, include_hidden=kind == PATH_PATTERN)
+            names = iglob(path, recursive=True, include_hidden=kind == PATH_PATTERN)
             digest = _digest(filter(_counts, names))
     except OSError, ValueError:
         return None
@@ -70,8 +78,10 @@ def is_current(listing: Listing) -> bool:
 def files_below(folder: str) -> list[FileState] | None:
     """Return the states of the files at any depth of a folder; None if they are too many."""
     files: list[FileState] = []
-    for parent, _, names in os.walk(folder):
-        paths = (os.path.join(parent, name) for name in names)
+    for parent, _, names in walk(folder):
+        # A database that is open changes all the time, as that of the queue does.
+        in_use = {name.removesuffix("-wal") for name in names if name.endswith("-wal")}
+        paths = (os.path.join(parent, name) for name in names if name not in in_use)
         files += filter(None, (state_or_none(path, resolves=False) for path in paths if _counts(path)))
         if len(files) > MOST_FILES:
             return None

@@ -65,8 +65,8 @@ def values_cannot_be_compared(function: str, names: Sequence[str]) -> str:
     """Return why a function is not called, if some of its variables hold an object whose contents cannot be read."""
     return (
         f"the cache cannot compare the contents of {listed(names)}, so it would give old results of {function!r} "
-        "after a change. The function was not called. Write version=1 in @task, and increase that number after each "
-        "such change; or make the object in a function with @functools.cache, and call that function"
+        "after a change. The function was not called. Make the object in a helper with @functools.cache, and call "
+        "that helper; or write version=1 in @task, and increase that number after each change of the object"
     )
 
 
@@ -107,8 +107,8 @@ HAS_FAILED_PROGRAM = _is_not_stored(
     "pass check=True, or look at its returncode",
 )
 FILE_CANNOT_BE_CHECKED = _is_not_stored(
-    f"it uses a path that cannot be compared, such as a pipe or a folder with more than {MOST_FILES:,} files",
-    "pass the files that it reads",
+    "it uses a path that cannot be compared",
+    f"the usual causes are a pipe, and a folder with more than {MOST_FILES:,} files",
 )
 CHANGED_FILE_IS_NOT_RETURNED = _is_not_stored(
     "a file among its arguments changed while it ran", "if the function writes that file, return its path"

@@ -4,10 +4,10 @@
 name, because a library may use those in a way that cannot be seen. It looks at them before and after the call.
 """
 
-# ruff: noqa: PTH109, PTH112, PTH113, PTH119 - a Path may raise for a text that is no name
+# ruff: noqa: PTH109, PTH119 - a Path may raise for a text that is no name
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
@@ -19,6 +19,7 @@ from durable_queue._cache.files import (
     FileState,
     first_look,
     is_unchanged,
+    kind_of,
     looks_like_file_name,
     state_or_none,
     with_digest,
@@ -110,19 +111,19 @@ class Watch:
     def _result(self, value: object, in_result: Sequence[str], observed: Observed) -> Result:
         files = _Files(observed)
         self.has_overwritten = any(
-            not one.is_added_to and os.path.isfile(key) for key, one in files.written.items()
+            not one.is_added_to and kind_of(key) == "file" for key, one in files.written.items()
         )
         for path in in_result:
             files.add_output(path, resolves=True)
         for path, before in self._given:
             self._add_argument(files, path, before)
-        folders = {absolute(path) for path, _ in self._given if os.path.isdir(path)}
+        folders = {absolute(path) for path, _ in self._given if kind_of(path) == "folder"}
         if observed.written:
             self._add_written(files, value, folders)
         for states, is_own in (self._in_arguments, True), (self._in_globals, False):
             for before in states:
                 # It may be a file that the call changes, such as a log.
-                is_input = absolute(before.path) not in observed.written and not files.has_output(before.path)
+                is_input = not (files.has_output(before.path) or _is_written(before, observed.written))
                 if is_input and is_unchanged(before):
                     files.add_input(with_digest(before), is_own=is_own)
         for found in observed.inputs:
@@ -133,10 +134,12 @@ class Watch:
     def _add_argument(self, files: _Files, path: str, before: FileState | None) -> None:
         """Add a `Path` among the arguments as an input, or as an output if the call has changed it."""
         write = files.written.get(absolute(path))
-        if files.has_output(path) or (write is not None and write.is_added_to):
+        if files.has_output(path):
             return
-        if before is not None and write is None and is_unchanged(before):
+        if before is not None and not _is_written(before, files.written) and is_unchanged(before):
             files.add_input(with_digest(before), is_own=True)
+            return
+        if write is not None and write.is_added_to:
             return
         is_written_by_call = before is None or before.size is None or (write is not None and write.is_seen)
         if not (is_written_by_call or self._was_output(path)):
@@ -151,12 +154,12 @@ class Watch:
         """Add those of the written files that the call is meant to make. A dump or a session file is none of them."""
         texts = set(texts_in(value))
         for key, write in files.written.items():
-            if write.is_added_to or files.has_output(write.path) or os.path.isdir(write.path):
+            if write.is_added_to or files.has_output(write.path) or kind_of(write.path) == "folder":
                 continue
             is_returned = not texts.isdisjoint((write.path, key, os.path.basename(write.path)))
             if is_returned or (write.may_be_input and self._words.has_stem_of(write.path)):
                 files.add_output(write.path, resolves=False)
-            elif self._is_purpose(write, value, folders) and os.path.isfile(write.path):
+            elif self._is_purpose(write, value, folders) and kind_of(write.path) == "file":
                 # Other calls may write the same file, so its contents do not count.
                 files.add_input(Listing(listings.PRESENCE, write.path, "file"), is_own=True)
 
@@ -189,7 +192,7 @@ class _Files:
         """Add a file or a folder as the call has left it."""
         if (state := state_or_none(path, resolves=resolves)) is not None:
             self._outputs[absolute(path)] = with_digest(state)
-        elif os.path.isdir(path):
+        elif kind_of(path) == "folder":
             self._folders.append(path)
         elif resolves:
             raise _NotStoredError(sentences.FILE_CANNOT_BE_CHECKED)
@@ -226,7 +229,7 @@ class _Files:
         key = absolute(path)
         written = [one for name, one in self.written.items() if key in folders_above(name)]
         for write in written:
-            if not (write.is_added_to or self.has_output(write.path)) and os.path.isfile(write.path):
+            if not (write.is_added_to or self.has_output(write.path)) and kind_of(write.path) == "file":
                 self.add_input(Listing(listings.PRESENCE, write.path, "file"), is_own=True)
         used = [*self._outputs, *(absolute(one.path) for one in self._observed.inputs)]
         if written or any(key == name or key in folders_above(name) for name in used):
@@ -237,6 +240,12 @@ class _Files:
 
 
 _WITHOUT_FILES = Result("")
+
+
+def _is_written(before: FileState, written: Mapping[str, Write]) -> bool:
+    """Whether a call is known to write a file. It may have connected to the database of a `Path` only to read it."""
+    write = written.get(absolute(before.path))
+    return write is not None and not (write.is_added_to and before.resolved)
 
 
 def _key_of(found: FileState | Listing) -> object:

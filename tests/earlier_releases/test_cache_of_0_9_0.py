@@ -51,7 +51,7 @@ def test_each_entry_is_a_hit_and_each_run_names_what_was_not_compared():
             "model": "MODEL",
             "late": "the module helper",
             "namespace": "clean",
-            "constant": "prompt.txt",
+            "constant": "a file that its code names",
             "joined": "'ask.txt'",
             "argument": "a file that an argument names",
         }

@@ -5,10 +5,11 @@ cache uses it to tell a value that the functions change themselves from a settin
 """
 
 import dis
+import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import lru_cache
 from itertools import pairwise
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import Literal
 
 from durable_queue._cache.code.instructions import (
@@ -23,6 +24,7 @@ from durable_queue._cache.code.instructions import (
     unfused,
     uses_of,
 )
+from durable_queue._core.util.objects import attributes_of, name_of
 
 _Fate = Literal["changed", "passed", "read"]
 
@@ -96,6 +98,18 @@ def stores_something(code: CodeType) -> bool:
         else:
             read.update(words)
     return changes.is_parameter_changed or bool(changes.attributes - (only_added_to - read))
+
+
+def memoized_code(wrapper: object) -> CodeType | None:
+    """Return the code beneath a decorator that has "cache" or "memo" in its names; None for anything else."""
+    attributes = attributes_of(wrapper)
+    if (inner := attributes.get("__wrapped__")) is None:
+        return None
+    name = wrapper.__code__.co_qualname if type(wrapper) is FunctionType else name_of(type(wrapper))
+    while "__wrapped__" in attributes_of(inner):
+        inner = attributes_of(inner)["__wrapped__"]
+    is_memo = re.search("cache|memo", " ".join([name, *attributes]), re.IGNORECASE)
+    return inner.__code__ if is_memo and type(inner) is FunctionType else None
 
 
 def _with_following(code: CodeType) -> Iterator[tuple[dis.Instruction, Sequence[dis.Instruction]]]:

@@ -10,7 +10,7 @@ from durable_queue._cache import names
 from durable_queue._cache.code import named_files
 from durable_queue._cache.code.blanks import parts_of_function
 from durable_queue._cache.code.cached_parts import CachedParts
-from durable_queue._cache.code.changes import stores_something
+from durable_queue._cache.code.changes import memoized_code, stores_something
 from durable_queue._cache.code.definitions import default_of
 from durable_queue._cache.code.earlier_releases import EarlierCode, PartsOf090
 from durable_queue._cache.code.loaded_files import (
@@ -80,7 +80,7 @@ class Code:
         digests: as this release takes them.
         functions: those of the user that count.
         paths: each `Path` that the code can read, with the name of the variable that has it.
-        file_names: the strings in the code and its globals that may name a file.
+        file_names: the strings in the code and its globals that may name a file which a call is not seen to read.
         constants: the strings in the code, and the values of the variables that it does not change.
         modules: by name, the files of the user's modules that count as a whole.
         uncompared: the variables that hold an object whose contents cannot be read.
@@ -128,9 +128,10 @@ class Code:
         self.paths = named_files.paths_in_globals(reach, parts.found)
         # Any other function opens its files during the call, where that is seen.
         loaders = [
-            one for one in reach.functions if one.__code__ in self.wrapped or stores_something(one.__code__)
+            one for one in reach.functions if one.__code__ in self.memoized or stores_something(one.__code__)
         ]
-        self.file_names = named_files.file_names_among(named_files.texts_in(reach.functions, read))
+        seen = named_files.opened_at_once(set(reach.functions).difference(loaders), read)
+        self.file_names = [text for text in self.all_file_names() if text not in seen]
         self.file_names += self.files_in_folders(loaders)
         held = (attributes_of(one) for part in read for one in part.objects if is_a(one, ModuleType))
         as_values = (module_name(one.get("__name__")) for one in held if parts.scope.has_globals(one))
@@ -148,6 +149,11 @@ class Code:
                 files[f"the file of {part.name}"] = digest_of_texts(digests)
         return files
 
+    def all_file_names(self) -> list[str]:
+        """Return the strings in the code and its globals that may name a file as they stand."""
+        variables = _read_variables(self._parts, self._reach)
+        return named_files.file_names_among(named_files.texts_in(self._reach.functions, variables))
+
     def files_in_folders(self, functions: list[FunctionType] | None = None) -> list[str]:
         """Return the files that the strings of some functions, or of all, name together with a folder."""
         functions = self._reach.functions if functions is None else functions
@@ -163,10 +169,9 @@ class Code:
         return [one for part in [*self._parts.found, *self._parts.replaced] for one in part.objects]
 
     @cached_property
-    def wrapped(self) -> set[CodeType]:
-        """The code of its helpers that have a decorator, such as `functools.cache`."""
-        inner = (attributes_of(one).get("__wrapped__") for one in [*self.objects, *self._parts.functions])
-        return {one.__code__ for one in inner if type(one) is FunctionType and one not in self.scope.layers}
+    def memoized(self) -> set[CodeType]:
+        """The code of its helpers that have a decorator such as `functools.cache`."""
+        return set(filter(None, map(memoized_code, [*self.objects, *self._parts.functions])))
 
     @cached_property
     def definitions(self) -> set[str]:

@@ -8,11 +8,11 @@ or the program may have loaded it before the first call.
 
 import os
 from collections.abc import Collection, Iterable
-from itertools import islice
+from itertools import islice, pairwise
 from pathlib import Path
 from types import FunctionType
 
-from durable_queue._cache.code.instructions import texts_of
+from durable_queue._cache.code.instructions import instructions_of, nested_in, texts_of
 from durable_queue._cache.code.parts import Part
 from durable_queue._cache.code.reach import Reach
 from durable_queue._cache.files import looks_like_file_name
@@ -39,6 +39,20 @@ def texts_in(functions: Iterable[FunctionType], variables: Iterable[Part]) -> li
     texts = [part.variable.value for part in variables if part.name != "__file__"]
     texts += (text for function in functions for text in texts_of(function.__code__))
     return list(dict.fromkeys(text for text in texts if type(text) is str))
+
+
+def opened_at_once(functions: Iterable[FunctionType], variables: Iterable[Part]) -> set[str]:
+    """Return the strings that some functions give straight to `open` or `Path`, where their use is seen.
+
+    They may name a file that only some calls write, such as a list of errors.
+    """
+    values = {part.name: part.variable.value for part in variables}
+    found = []
+    for code in (inner for function in functions for inner in nested_in(function.__code__)):
+        for first, second in pairwise(instructions_of(code)):
+            if first.opname == "LOAD_GLOBAL" and first.argval in ("open", "Path"):
+                found.append(values.get(second.argval) if second.opname == "LOAD_GLOBAL" else second.argval)
+    return {text for text in found if type(text) is str}
 
 
 def file_names_among(texts: Iterable[str]) -> list[str]:

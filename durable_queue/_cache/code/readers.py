@@ -49,6 +49,8 @@ _READERS: dict[str, Reader] = {
     "jinja2.environment.Template": _jinja_template,
     "jinja2.loaders.BaseLoader": lambda loader: tuple(vars(loader).items()),
     "PIL.Image.Image": lambda image: (image.tobytes(), image.mode, image.size, image.getpalette()),
+    "httpx.Headers": lambda headers: (dict(headers),),
+    "requests.structures.CaseInsensitiveDict": lambda headers: (dict(headers),),
     "pydantic.type_adapter.TypeAdapter": attrgetter("_type", "_config"),
     "pydantic.types._SecretBase": lambda _: (),
     "sqlalchemy.sql.elements.TextClause": lambda clause: (clause.text, clause.compile().params),

@@ -3,27 +3,40 @@
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from itertools import islice
-from types import CodeType, FrameType, FunctionType
-from typing import Literal
+from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MethodType
+from typing import Any, Literal
 
-from durable_queue._cache.code.changes import stores_something
+from durable_queue._cache.code.changes import memoized_code, stores_something
 from durable_queue._cache.code.code import Code
 from durable_queue._cache.code.library_names import OUR_PACKAGES
 from durable_queue._cache.code.reach import CONSTRUCTORS
 from durable_queue._cache.reads.words import Words
-from durable_queue._core.util.objects import attributes_of, is_standard, items_of, module_name
+from durable_queue._core.util.objects import (
+    attributes_of,
+    is_a,
+    is_standard,
+    items_of,
+    module_name,
+    module_of,
+)
 
 _Author = Literal["user", "library", "python"]
 
 _PASS_NAMES_ON = {
-    "pathlib",
-    "os",
-    "genericpath",
-    "glob",
-    "configparser",
-    "concurrent",
-    "threading",
-    "asyncio",
+    *("genericpath", "glob", "os", "pathlib", "asyncio", "concurrent", "threading"),
+    *(
+        "bz2",
+        "codecs",
+        "compression",
+        "configparser",
+        "fileinput",
+        "gzip",
+        "lzma",
+        "tarfile",
+        "wave",
+        "xml",
+        "zipfile",
+    ),
 }
 """These modules open only what their caller has named."""
 
@@ -59,8 +72,7 @@ class Function:
         self.reached = {id(one) for one in self.bytecode} | {
             id(one) for code in codes for one in code.objects
         }
-        self._wrapped = {one for code in codes for one in code.wrapped}
-        self._layers = {layer.__code__ for layer in self.scope.layers}
+        self._memoized = {one for code in codes for one in code.memoized}
 
     @cached_property
     def constants(self) -> Words:
@@ -78,13 +90,10 @@ class Function:
             return "user"
         return "library" if self.is_library(module_of_frame(frame)) else "python"
 
-    def is_decorated(self, frame: FrameType) -> bool:
-        """Whether a frame is that of a helper with a decorator. `functools.cache` has no frame of its own."""
+    def is_memoized(self, frame: FrameType) -> bool:
+        """Whether a frame is that of a function with a decorator such as `functools.cache`, which has no frame."""
         code = frame.f_code
-        if code in self._wrapped or code in self._layers:
-            return code in self._wrapped
-        wrapped = attributes_of(frame.f_globals.get(code.co_name)).get("__wrapped__")
-        return type(wrapped) is FunctionType and wrapped.__code__ is code
+        return code in self._memoized or memoized_code(frame.f_globals.get(code.co_name)) is code
 
 
 class Callers:
@@ -97,12 +106,25 @@ class Callers:
 
     def __init__(self, function: Function, frame: FrameType | None) -> None:
         self._function = function
-        self.frames: list[FrameType] = []
+        self._innermost = frame
+
+    @cached_property
+    def frames(self) -> list[FrameType]:
+        """The frames. Many events do not need them."""
+        frames, frame = [], self._innermost
         while frame is not None and not _is_outside_call(frame):
-            self.frames.append(frame)
+            frames.append(frame)
             frame = frame.f_back
-        self._authors = list(map(function.author_of, self.frames))
-        self.modules = list(map(module_of_frame, self.frames))
+        return frames
+
+    @cached_property
+    def modules(self) -> list[str]:
+        """The module of each frame."""
+        return list(map(module_of_frame, self.frames))
+
+    @cached_property
+    def _authors(self) -> list[_Author]:
+        return list(map(self._function.author_of, self.frames))
 
     @property
     def is_named_by_user(self) -> bool:
@@ -149,7 +171,7 @@ class Callers:
                 # A module keeps its loader alive.
                 loader = frame.f_locals["self"]
                 yield loader, attributes_of(loader).get("path", "")
-            elif self._function.is_decorated(frame) and author != "python":
+            elif self._function.is_memoized(frame) and author != "python":
                 yield code, code.co_filename
             elif author == "user":
                 if code.co_name not in CONSTRUCTORS and stores_something(code):
@@ -168,6 +190,22 @@ def _texts_among(values: list[object]) -> Iterator[str]:
         if type(value) is str:
             yield value
         yield from (one for one in items_of(value)[:_MOST_CONSTANTS] if type(one) is str)
+
+
+def module_of_callable(function: Any) -> str:
+    """Return the module of whatever is called, without running any of its code."""
+    function = function.__func__ if type(function) is MethodType else function
+    if type(function) is FunctionType:
+        return module_name(function.__globals__.get("__name__"))
+    if (
+        type(function) is BuiltinFunctionType
+        and function.__module__ is None
+        and function.__self__ is not None
+    ):
+        return module_of(type(function.__self__))
+    if type(function) is BuiltinFunctionType:
+        return module_name(function.__module__)
+    return module_of(function if is_a(function, type) else type(function))
 
 
 def module_of_frame(frame: FrameType) -> str:

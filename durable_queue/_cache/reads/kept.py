@@ -1,6 +1,6 @@
 """The files that a call may use without opening them, because an earlier call in this process has loaded them.
 
-Only a *keeper* can hand a file on: a helper with a decorator such as `functools.cache`, a function that stores
+Only a *keeper* can hand a file on: a helper with a decorator like `functools.cache`, a function that stores
 something outside itself, an import, or an object of a library, such as a Jinja environment. A file that was read with
 no keeper on the stack concerns only its own call.
 
@@ -20,17 +20,18 @@ from durable_queue._cache.reads.callers import Function
 from durable_queue._cache.reads.read import ASKED, Read
 from durable_queue._cache.reads.words import Name, Words, varying_patterns
 
-_MOST_KEPT = 1000
+_MOST_KEPT = 3000
 """A queue may run for months. The reads that were inherited least recently are dropped first."""
 
-_MOST_INHERITED = 100
-"""A keeper with more files that no argument explains is likely to keep none, and each result would list them all."""
+_MOST_CALLS = 100
+"""From how many calls one call inherits. If each call loads a file that no argument explains, none is likely kept."""
 
 
 class _Kept(NamedTuple):
     """One read through one keeper.
 
     Attributes:
+        call: is equal for the reads of one call.
         function: the name of the function that has read, if that may find the keeper in a way that no global shows.
     """
 
@@ -39,6 +40,7 @@ class _Kept(NamedTuple):
     function: str | None
     keeper: weakref.ref[object]
     file_of_keeper: str
+    call: object
 
     def concerns(self, function: Function) -> bool:
         keeper = self.keeper()
@@ -52,7 +54,9 @@ _kept: dict[tuple[object, ...], _Kept] = {}
 _lock = threading.Lock()
 
 
-def keep(read: Read, name: Name, function: Function, keepers: Iterable[tuple[object, str]]) -> None:
+def keep(
+    read: Read, name: Name, function: Function, keepers: Iterable[tuple[object, str]], *, call: object
+) -> None:
     """Note a read of a call that still runs. Another call may already be using what it has loaded."""
     with _lock:
         for keeper, file in keepers:
@@ -62,7 +66,7 @@ def keep(read: Read, name: Name, function: Function, keepers: Iterable[tuple[obj
                 continue
             reader = None if id(keeper) in function.reached else function.name
             with suppress(TypeError):  # Not every object takes a weak reference.
-                _kept[key] = _Kept(read, name, reader, weakref.ref(keeper), file)
+                _kept[key] = _Kept(read, name, reader, weakref.ref(keeper), file, call)
         while len(_kept) > _MOST_KEPT:
             del _kept[next(iter(_kept))]
 
@@ -83,6 +87,8 @@ def inherited_by(function: Function, get_words: Callable[[], Words]) -> list[Rea
             for key, one in candidates.items()
             if one.name.pattern not in of_rows or one.name.words - words <= function.constants.all
         ]
-        for key in keys[:_MOST_INHERITED]:
+        calls = set(list(dict.fromkeys(candidates[key].call for key in keys))[:_MOST_CALLS])
+        keys = [key for key in keys if candidates[key].call in calls]
+        for key in keys:
             _kept[key] = _kept.pop(key)
-    return [candidates[key].read for key in keys[:_MOST_INHERITED]]
+    return [candidates[key].read for key in keys]

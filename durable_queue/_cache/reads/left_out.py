@@ -1,4 +1,4 @@
-"""The files that are no inputs of a call, although it has read them. docs/reference/cache.md has the same list."""
+"""The files that are no inputs of a call, although it has read them. docs/reference/cache.md sums them up."""
 
 # ruff: noqa: PTH100, PTH109, PTH111, PTH119, PTH120 - a Path may raise for a text that is no name
 
@@ -12,8 +12,8 @@ from durable_queue._cache.files import is_database
 from durable_queue._core.util.lazy_imports import FOLDERS_OF_PACKAGES
 
 _SECRET = re.compile(
-    r"\.env(\..*)?|[._]netrc|.*\.(crt|key|pem)"
-    r"|(.*[-_.])?(api[-_]?key|cookies?|credentials|secrets?|token)(\.(json|pickle|toml|txt|ya?ml))?",
+    r"\.env(\..*)?|[._]netrc|.*\.pem|(api[-_]?key|cookies|credentials|secrets?|token)(\.\w+)?"
+    r"|(.*[-_.](credentials|secret|token)|client_secret.*)\.(json|pickle)",
     re.IGNORECASE,
 )
 _OF_THE_KERNEL = ("/dev/", "/proc/", "/sys/")

@@ -3,25 +3,30 @@
 These methods run inside the operation that causes the event, so they leave most digests to the end of the call.
 """
 
-# ruff: noqa: PTH100, PTH110, PTH112, PTH118, PTH207 - a Path may raise for a text that is no name
+# ruff: noqa: PTH100, PTH120, PTH118, PTH207 - a Path may raise for a text that is no name
 
-import glob
 import os
 import re
 import sys
 import threading
 from collections.abc import Sequence
 from functools import cached_property
+from glob import iglob
 from importlib.util import source_from_cache
 from typing import Any
 
 from durable_queue._cache import listings
 from durable_queue._cache.code.loaded_files import files_of_modules
-from durable_queue._cache.files import FileState, first_look, is_unchanged, looks_like_file_name, now_on_disk
+from durable_queue._cache.files import FileState, first_look, is_unchanged, kind_of, looks_like_file_name
 from durable_queue._cache.listings import listing_of
 from durable_queue._cache.reads import kept
 from durable_queue._cache.reads.callers import IMPORTER, Callers, Function
-from durable_queue._cache.reads.left_out import is_left_out, is_left_out_folder, is_log_or_database
+from durable_queue._cache.reads.left_out import (
+    is_left_out,
+    is_left_out_folder,
+    is_log_or_database,
+    is_secret_file,
+)
 from durable_queue._cache.reads.programs import Started, is_watchdog, names_in
 from durable_queue._cache.reads.read import (
     ASKED,
@@ -37,7 +42,9 @@ from durable_queue._cache.reads.read import (
 )
 from durable_queue._cache.reads.trace import Trace, for_each_item
 from durable_queue._cache.reads.words import Words
+from durable_queue._core.util.held_paths import paths_in
 
+_LETTER = re.compile(r"\w")
 _NUMBER_IN_NAME = re.compile(r"%\d*d")
 
 
@@ -50,10 +57,10 @@ class Observation:
 
     Attributes:
         trace: what the call has done so far.
-        has_moved: whether the call has changed the working directory, so that a relative path would mislead.
+        has_changed_directory: whether the call has done that, so that a relative path would mislead.
     """
 
-    has_moved = False
+    has_changed_directory = False
     _observed: list[Observed] | None = None
 
     def __init__(self, function: Function, arguments: Sequence[object]) -> None:
@@ -98,8 +105,7 @@ class Observation:
             return
         if callers.is_by_library:
             self.asks_for_status(callers, path)
-        elif not os.path.isdir(path):
-            # A folder that is there does not count, because a call mostly asks for it in order to write into it.
+        else:
             self._note_listing(callers, path, listings.PRESENCE, ASKED)
 
     def asks_for_status(self, callers: Callers, path: str) -> None:
@@ -109,14 +115,17 @@ class Observation:
 
     def passes(self, callers: Callers, path: str, *, to_program: bool = False) -> None:
         """Note that a library or a program gets the name of a file or a folder, or a pattern."""
-        if os.path.isdir(path):
+        if kind_of(path) == "folder":
             if not is_left_out_folder(path, is_named_by_user=False):
                 folders, path = self.trace.named_folders, self._spelled(path)
                 folders[path] = to_program or folders.get(path, False)
-        elif "*" in (pattern := _NUMBER_IN_NAME.sub("*", path)) and not os.path.exists(path):
+        elif "*" in (pattern := _NUMBER_IN_NAME.sub("*", path)) and not kind_of(path):
             self._note_listing(callers, pattern, listings.PATTERN, NAMED)
-            for match in glob.glob(pattern, recursive=True):
+            for match in iglob(pattern, recursive=True):
                 self.passes(callers, match, to_program=to_program)
+        elif not kind_of(os.path.dirname(path) or os.curdir):
+            # It is some other text with a slash, perhaps a key.
+            return
         elif not is_log_or_database(path) or self._words.split(path).words:
             self._note_file(callers, path, NAMED, is_named_by_user=not to_program)
 
@@ -126,11 +135,11 @@ class Observation:
             return
         if has_status:
             self.trace.programs.append(Started.by(callers))
-        self.trace.first_program = self.trace.first_program or now_on_disk()
         for name in names_in(command):
             path = os.path.join(folder, name)
             is_name = (looks_like_file_name(name) or name.endswith("/*")) and " " not in name
-            if is_name or (name.strip("/") and os.path.exists(path)):
+            # "." and "/*" are mostly a filter, a separator or a comment.
+            if _LETTER.search(name) and (is_name or kind_of(path)):
                 self.passes(callers, path, to_program=True)
 
     def writes(self, path: str, *, is_added_to: bool = False) -> None:
@@ -144,18 +153,20 @@ class Observation:
 
     def makes_folder(self, path: str) -> None:
         """Note that a folder is made. All that it will hold comes from the call."""
-        if not os.path.exists(path):
+        self.trace.folders_for_output.add(absolute(path))
+        if not kind_of(path):
             self.trace.new_folders.add(absolute(path))
             self.writes(path)
 
     def _spelled(self, path: str) -> str:
-        return os.path.abspath(path) if self.has_moved else path
+        return os.path.abspath(path) if self.has_changed_directory else path
 
     def _note_file(self, callers: Callers, path: str, how: How, *, is_named_by_user: bool) -> None:
         key = key_of(path)
-        if is_left_out(path, is_named_by_user=is_named_by_user) or key[0] in self.trace.written:
+        is_data = is_secret_file(path) and self._words.has_stem_of(path)
+        if not is_data and is_left_out(path, is_named_by_user=is_named_by_user):
             return
-        if callers.is_for_python:
+        if key[0] in self.trace.written or callers.is_for_python:
             return
         if (read := self.trace.reads.get(key)) is not None and isinstance(read.found, FileState):
             if read.how is NAMED and not is_unchanged(read.found):
@@ -180,7 +191,7 @@ class Observation:
     def _add(self, callers: Callers, read: Read) -> None:
         self.trace.reads[read.key] = read
         if keepers := list(callers.keepers()):
-            kept.keep(read, self._words.split(read.found.path), self.function, keepers)
+            kept.keep(read, self._words.split(read.found.path), self.function, keepers, call=self.trace.began)
 
     # The end
 
@@ -203,7 +214,7 @@ class Observation:
         if self.trace.is_empty:
             return [NOTHING] * count
         try:
-            whole = self.trace.conclude()
+            whole = self.trace.conclude(paths_in(list(self._arguments)) if self.trace.named_folders else ())
         except OSError:
             return [Observed(has_unknown_input=True)] * count
         return [whole] if count == 1 else for_each_item(whole, self._words_of_each)

@@ -3,14 +3,20 @@
 The verdict has to wait for the end of the call, because a file that the call reads first may be written later.
 """
 
-# ruff: noqa: PTH112, PTH116 - a Path may raise for a text that is no name
-
 import glob
-import os
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Collection, Sequence
+from pathlib import Path
 
-from durable_queue._cache.files import FileState, is_unchanged, now_on_disk, state_or_none, with_digest
-from durable_queue._cache.listings import Listing, files_below, listing_of, tree_of
+from durable_queue._cache.files import (
+    FileState,
+    is_unchanged,
+    kind_of,
+    now_on_disk,
+    state_or_none,
+    with_digest,
+)
+from durable_queue._cache.listings import PRESENCE, Listing, files_below, listing_of, tree_of
 from durable_queue._cache.reads.programs import Started
 from durable_queue._cache.reads.read import (
     ASKED,
@@ -24,31 +30,38 @@ from durable_queue._cache.reads.read import (
 )
 from durable_queue._cache.reads.words import Words, owners_of
 
+_MOST_BESIDE_OUTPUTS = 100
+"""How many older files of a folder with outputs count one by one. More are likely the outputs of earlier runs."""
+
+_outputs: deque[str] = deque(maxlen=10_000)
+"""The files that programs have lately written into such folders. They are no inputs of the next row."""
+
 
 class Trace:
     """The notes about one call. An `Observation` fills them.
 
     Attributes:
+        began: when the call has begun.
         reads: by `Read.key`.
         inherited: the reads that `kept` has added at the end of the call.
         written: by absolute path.
         new_folders: the absolute paths of those that the call has made.
+        folders_for_output: those that it has made, or would have made if they were missing.
         named_folders: the folders that it has passed on, each with whether a program has got it.
         programs: its subprocesses.
-        first_program: when it has started the first one; or None.
         has_killed: whether it has ended a process itself.
         has_lost_event: whether an event could not be noted.
     """
 
     has_killed = has_lost_event = False
-    first_program: int | None = None
     inherited: Sequence[Read] = ()
 
     def __init__(self) -> None:
-        self._began = now_on_disk()
+        self.began = now_on_disk()
         self.reads: dict[tuple[str, str], Read] = {}
         self.written: dict[str, Write] = {}
         self.new_folders: set[str] = set()
+        self.folders_for_output: set[str] = set()
         self.named_folders: dict[str, bool] = {}
         self.programs: list[Started] = []
 
@@ -67,13 +80,18 @@ class Trace:
         """Note that a program or a library has changed a file."""
         self.written[read.key[0]] = Write(before.path, is_seen=False, may_be_input=before.size is not None)
 
-    def conclude(self) -> Observed:
-        """Return what the ended call has done. This may block as long as the disk does, and may raise `OSError`."""
+    def conclude(self, given: Collection[str]) -> Observed:
+        """Return what the ended call has done. This may block as long as the disk does, and may raise `OSError`.
+
+        Args:
+            given: each `Path` among the arguments of the call.
+        """
         reads = list(self.reads.values())
         for read in reads:
             if isinstance(read.found, FileState) and not read.is_written:
                 self._check_file(read, read.found)
-        changed_folders = {folder for path in self.written for folder in folders_above(path)}
+        outputs = [*self.written, *self.folders_for_output]
+        changed_folders = self.folders_for_output.union(*map(folders_above, outputs))
         for read in reads:
             read.is_written = self.is_written(read.key[0])
             if isinstance(read.found, Listing) and not read.is_written:
@@ -95,7 +113,7 @@ class Trace:
             for one, is_unseen in self.named_folders.items()
             if is_unseen or absolute(one) not in used_folders
         ]
-        trees = list(map(self._trees_of, unseen))
+        trees = [self._inputs_in(one, is_given=absolute(one) in map(absolute, given)) for one in unseen]
         return Observed(
             [*inputs.values(), *(tree for found in trees for tree in found or ())],
             self.written,
@@ -106,8 +124,9 @@ class Trace:
 
     def _check_file(self, read: Read, before: FileState) -> None:
         """Take the digest of a file, or note that a program or a library has written it."""
-        is_from_program = self.first_program is not None and _is_since(self.first_program, before.modified)
-        if is_from_program or (read.how is not OPENED and not is_unchanged(before, with_time=True)):
+        was_awaited = (read.key[0], PRESENCE) in self.reads
+        is_new = _is_since(self.began, before.changed) and not was_awaited
+        if is_new or (read.how is not OPENED and not is_unchanged(before, with_time=True)):
             self.note_unseen_write(read, before)
         elif is_unchanged(before):
             read.found = with_digest(before)
@@ -128,20 +147,28 @@ class Trace:
             read.found = with_digest(found)
             return read.found, False
         state = state_or_none(found.path, resolves=False)
-        if state is None or (state.modified or 0) > self._began:
+        if state is None or (state.modified or 0) > self.began:
             return found.as_unknown(), False
         return with_digest(state), True
 
-    def _trees_of(self, folder: str) -> list[Listing] | None:
-        """Return the tree of a folder that was passed on, or no tree if it has outputs; None if it is too large."""
-        if self.is_written(absolute(folder)) or not os.path.isdir(folder):
-            return []
-        if _is_since(self._began, os.stat(folder).st_mtime_ns):
+    def _inputs_in(self, folder: str, *, is_given: bool) -> Sequence[FileState | Listing] | None:
+        """Return what counts of a folder that a program or a library has got; None if it is too large."""
+        if self.is_written(absolute(folder)) or kind_of(folder) != "folder":
             return []
         if (files := files_below(folder)) is None:
-            return None
-        has_outputs = any(_is_since(self._began, one.modified) for one in files)
-        return [] if has_outputs else [tree_of(folder, files)]
+            has_new_file = _is_since(self.began, Path(folder).stat().st_mtime_ns)
+            return [] if has_new_file and not is_given else None
+        if not (new := [one for one in files if _is_since(self.began, one.changed)]):
+            return [tree_of(folder, files)]
+        for state in new:
+            self.written.setdefault(absolute(state.path), Write(state.path, is_seen=False))
+            _outputs.append(absolute(state.path))
+        # It may hold inputs too, as the folder of a build does.
+        outputs = {*_outputs.copy(), *self.written}
+        others = [one for one in files if absolute(one.path) not in outputs]
+        if len(others) <= _MOST_BESIDE_OUTPUTS:
+            return list(map(with_digest, others))
+        return [tree_of(folder, files)] if is_given else []
 
 
 def for_each_item(whole: Observed, items: Sequence[Words]) -> list[Observed]:
@@ -167,11 +194,13 @@ def _check_listing(read: Read, before: Listing, changed_folders: set[str]) -> No
     if read.how is NAMED:
         # A pattern such as ``frames/%03d.png`` may stand for the outputs of a program.
         read.is_written = start in changed_folders or listing_of(before.kind, before.path) != before
+    elif start in changed_folders and before.kind == PRESENCE:
+        read.is_written = True
     elif start in changed_folders:
         # The next call would find these files too.
         read.found = listing_of(before.kind, before.path) or before
 
 
-def _is_since(moment: int, modified: int | None) -> bool:
+def _is_since(moment: int, changed: int) -> bool:
     # With the upper bound, a clock that a test has frozen in the past makes no file look new.
-    return moment <= (modified or 0) <= now_on_disk()
+    return moment <= changed <= now_on_disk()

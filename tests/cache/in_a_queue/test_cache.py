@@ -458,9 +458,7 @@ async def test_the_log_says_that_a_path_cannot_be_looked_at(program, watched, ca
     await program.run(path_of.bind("no\0name"))
 
     assert watched.entries == []
-    assert reasons_in(caplog) == [
-        "it uses a path that cannot be compared, such as a pipe or a folder with more than 10,000 files"
-    ]
+    assert reasons_in(caplog) == ["it uses a path that cannot be compared"]
 
 
 @atomic_only

@@ -120,6 +120,32 @@ def test_a_file_that_nothing_keeps_concerns_only_its_own_call(edited):
     assert rows.run() == (["3", "2"], ["a"])
 
 
+def test_a_decorator_that_retries_keeps_nothing(edited):
+    """S29.28."""
+    put({"texts/x.md": "1", "texts/y.md": "2"})
+    helper = f"def again(g): return functools.wraps(g)(lambda name: g(name))\n@again\ndef load(name): return {READ}"
+    rows = Rows(edited, helper + row_function("load({'a': 'x', 'b': 'y'}[row])"))
+    rows.run()
+
+    put({"texts/x.md": "3"})
+
+    assert rows.run() == (["3", "2"], ["a"])
+
+
+def test_each_of_many_files_that_one_call_has_loaded_counts(edited):
+    """S29.28."""
+    put({f"texts/{number}.md": "-" for number in range(150)})
+    helper = (
+        "@functools.cache\ndef load(): return ''.join(Path(f'texts/{n}.md').read_text() for n in range(150))"
+    )
+    rows = Rows(edited, helper + row_function("load()[-1]"))
+    rows.run()
+
+    put({"texts/149.md": "+"})
+
+    assert rows.run()[0] == ["+", "+"]
+
+
 def test_a_file_that_a_failed_call_has_loaded_counts_too(edited):
     """S29.28."""
     put({"texts/base.md": "old"})

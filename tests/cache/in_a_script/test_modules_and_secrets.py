@@ -36,6 +36,10 @@ IMPORTS = {
         "import importlib, tools.text",
         "importlib.import_module('tools.' + 'text'.lower()).clean(row)",
     ),
+    "relative name of a loaded module": (
+        "import importlib, tools.text",
+        "importlib.import_module('.' + 'text'.lower(), 'tools').clean(row)",
+    ),
     "module as a value": ("from tools import text\nSTEPS = [text]", "STEPS[0].clean(row)"),
     "at the top": ("import tools.text", "tools.text.clean(row)"),
     "lazy submodule": ("lazy import tools.text", "tools.text.clean(row)"),

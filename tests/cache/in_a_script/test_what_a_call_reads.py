@@ -6,13 +6,15 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import mock_open, patch
 
 import pytest
 
+from durable_queue import run
 from durable_queue._cache import files
 from tests.cache.in_a_script.rows import Rows, put, row_function, touch_all
 from tests.helpers.platforms import needs_posix
-from tests.script.edited import ADVICE
+from tests.script.edited import ADVICE, function
 
 pytestmark = pytest.mark.medium
 
@@ -26,6 +28,7 @@ OWN_FILES = {
     "absolute": ("HERE = Path(__file__).parent", f"(HERE / {NAME}).read_text()"),
     "name from a table": ("NAMES = {'a': 'a', 'b': 'b'}", "Path('data', NAMES[row] + '.txt').read_text()"),
     "copy": ("import shutil", f"Path(shutil.copy2({NAME}, 'scratch')).read_text()"),
+    "archive": ("import gzip", f"with gzip.open({NAME}) as file: text = file.fileobj.read().decode()\ntext"),
     "after a change of directory": (
         "import contextlib",
         "with contextlib.chdir('data'): text = Path(row + '.txt').read_text()\ntext",
@@ -321,7 +324,9 @@ def test_a_renewed_log_in_repeats_nothing(edited, name):
     assert rows.run()[1] == []
 
 
-@pytest.mark.parametrize("name", ["access.log", ".settings/size", "tokens.txt", "cache/table.csv"])
+@pytest.mark.parametrize(
+    "name", ["access.log", ".settings/size", "tokens.txt", "cache/table.csv", "answers.key"]
+)
 def test_any_other_file_counts_if_the_own_code_opens_it(edited, name):
     """S29.27."""
     put({name: "first"})
@@ -386,6 +391,63 @@ def test_a_database_among_the_arguments_keeps_its_locks(edited, name):
         other = subprocess.run([sys.executable, "-c", write], capture_output=True, text=True, check=False)
 
     assert "database is locked" in other.stderr
+
+
+@pytest.mark.parametrize(("database", "call"), [("row", "f.bind(Path('shop.db'))"), ("SHOP", "f.bind(row)")])
+def test_a_database_that_a_path_names_counts_although_the_call_only_connects_to_it(edited, database, call):
+    """S29.3, S29.6."""
+    body = f"with contextlib.closing(sqlite3.connect({database})) as shop: [found] = shop.execute(COUNT)\nfound[0]"
+    start = "import contextlib, sqlite3\nSHOP, COUNT = Path('shop.db'), 'select count(*) from sqlite_master'"
+    rows, runs = Rows(edited, start + row_function(body), rows="a"), []
+    for statement in "create table a(x)", "select 1", "create table b(x)":
+        with closing(sqlite3.connect("shop.db", autocommit=True)) as shop:
+            shop.execute(statement)
+        results, called = rows.run(call)
+        runs.append((results, len(called)))
+
+    assert runs == [([1], 1), ([1], 0), ([2], 1)]
+
+
+def test_a_folder_counts_when_it_goes(edited):
+    """S29.27."""
+    Path("data/a").mkdir(parents=True)
+    rows = Rows(edited, row_function("Path('data', row).is_dir()"))
+    rows.run()
+
+    Path("data/a").rmdir()
+
+    assert rows.run() == ([False, False], ["a"])
+
+
+@pytest.mark.parametrize("word", [".", "select 1 /* hint */", "wJalrXUtn/K7MDENG/bPxRfiCY"])
+def test_a_word_of_a_command_that_names_no_file_is_not_stored(edited, word):
+    """S29.27: it may be a key."""
+    rows = Rows(
+        edited, row_function(f"subprocess.run([sys.executable, '-c', '', {word!r}], check=True)\n1"), rows="a"
+    )
+    rows.run()
+    put({"new.txt": ""})
+
+    assert rows.run()[1] == []
+    assert not any("K7MDENG" in entry.text for entry in edited.storage._entries.values())
+
+
+def test_the_cache_uses_none_of_the_mocks_of_a_test(edited):
+    """S29.27."""
+    put(DATA)
+    script = edited.load(function("os.path.exists('data') and open(file).read()", parameters="file: Path"))
+
+    with patch("builtins.open", mock_open(read_data="mocked")), patch("os.path.exists", side_effect=[True]):
+        assert run(script.f.bind(Path("data/a.txt")), edited.storage) == "mocked"
+
+
+def test_a_call_whose_event_cannot_be_noted_works_and_is_not_cached(edited, monkeypatch):
+    """S29.27."""
+    put(DATA)
+    monkeypatch.setattr("durable_queue._cache.reads.observation.first_look", lambda *_, **__: 1 / 0)
+    rows = Rows(edited, row_function(f"Path({NAME}).read_text()"), rows="a")
+
+    assert [rows.run() for _ in "12"] == [(["one"], ["a"])] * 2
 
 
 BATCH = """

@@ -119,6 +119,47 @@ def test_a_folder_that_the_call_lists_and_writes_into_is_still_an_input(edited):
     assert rows.run()[0] == [["a", "b"]]
 
 
+def test_a_file_that_only_failing_calls_write_is_no_input_of_the_others(edited):
+    """S29.5."""
+    put({"errors.txt": ""})
+    body = (
+        "if row == 'b':\n    with open('errors.txt', 'a') as file: file.write(row)\n    raise ValueError\nrow"
+    )
+    rows = Rows(edited, row_function(body), rows="abc")
+
+    assert [rows.run("f.bind(row).output_or(None)")[1] for _ in "12"] == [["a", "b", "c"], ["b"]]
+
+
+def in_folder(statement):
+    """Return the line that runs a program which gets a folder as `folder`, and a row."""
+    program = f"import os, sys, pathlib; folder, row = pathlib.Path(sys.argv[1]), sys.argv[2]; {statement}"
+    return f"subprocess.run([sys.executable, '-c', {program!r}, row[0], row[1]], check=True)\n"
+
+
+@pytest.mark.parametrize("folder", ["'build'", "Path('build')"])
+def test_a_folder_that_a_program_reads_and_writes_counts_by_its_inputs(edited, folder):
+    """S29.27: the outputs of the other rows are none of them, although they differ each time."""
+    put({"build/source": "old"})
+    body = in_folder(
+        "(folder / (row + '.out')).write_bytes(os.urandom(8) + (folder / 'source').read_bytes())"
+    )
+    rows, call = Rows(edited, row_function(body + "1"), rows="abc"), f"f.bind(({folder}, row))"
+    assert [len(rows.run(call)[1]) for _ in "12"] == [3, 0]
+
+    put({"build/source": "new"})
+
+    assert len(rows.run(call)[1]) == 3
+
+
+@needs_posix
+def test_a_scratch_file_that_a_program_unpacks_with_an_old_time_is_no_input(edited):
+    """S29.6."""
+    body = in_folder("file = pathlib.Path('scratch'); file.write_text(row); os.utime(file, (1, 1))")
+    rows = Rows(edited, row_function(body + "Path('scratch').read_text()"), rows=[["-", "a"], ["-", "b"]])
+
+    assert [len(rows.run()[1]) for _ in "12"] == [2, 0]
+
+
 FAIL = "[sys.executable, '-c', 'raise SystemExit(3)']"
 KILLED = "['sh', '-c', 'kill -9 $$']"
 SLEEP = "[sys.executable, '-c', 'input()']"
