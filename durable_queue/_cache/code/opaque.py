@@ -32,12 +32,12 @@ from durable_queue._core.util.objects import (
 
 _CLOSING = ("close", "aclose", "__exit__", "__aexit__")
 _WITHOUT_DATA = (
-    *("_asyncio", "_contextvars", "_queue", "asyncio", "itertools", "queue", "tenacity", "threading"),
-    *("_csv", "argparse", "logging", "loguru", "structlog"),
+    *("_asyncio", "_contextvars", "_queue", "asyncio", "itertools.count", "queue", "tenacity", "threading"),
+    *("_csv.writer", "argparse", "logging", "loguru", "structlog"),
     *("faker", "numpy.random", "random"),
     *("botocore", "sqlalchemy.orm.session", "ssl", "unittest.mock", *OUR_PACKAGES),
 )
-"""The modules whose objects coordinate, write, draw lots, or belong to a client."""
+"""The modules and the classes whose objects coordinate, write, draw lots, or belong to a client."""
 
 _LEVELS = 3
 """How deep inside a client its connection, its lock or its address may lie."""
@@ -118,8 +118,8 @@ def _belongs_to_parser(value: object, part: Part) -> bool:
 
 def _is_without_data(value: object) -> bool:
     """Whether an object is a logger, a client or the like, on whose contents no result should depend."""
-    modules = [module_of(kind) for kind in lineage_of(type(value))]
-    if any(f"{module}.".startswith(f"{one}.") for module in modules for one in _WITHOUT_DATA):
+    classes = [f"{module_of(kind)}.{name_of(kind)}." for kind in lineage_of(type(value))]
+    if any(name.startswith(f"{one}.") for name in classes for one in _WITHOUT_DATA):
         return True
     # This is the usual place for one client in each thread. A subclass is more likely to hold settings.
     if type(value) is threading.local or _is_state_of_standard_library(value):

@@ -25,6 +25,7 @@ CONFIG = "import configparser\nCONFIG = configparser.ConfigParser()\nCONFIG.read
 
 UNCOMPARED = {
     "data in C": ("import hashlib\nSEED = hashlib.md5(b'a')", "SEED.hexdigest()", "SEED"),
+    "dialect": ("import csv\nEXCEL = csv.get_dialect('excel')", "EXCEL", "EXCEL"),
     "model": (LIBRARY + "MODEL = of_library(trees=[[1]])", "MODEL", "MODEL"),
     "model in a dict": (LIBRARY + "ALL = {1: of_library(a=[[1]])}", "len(ALL)", "ALL"),
     "method of a model": ("import hashlib\nshow = hashlib.md5(b'a').hexdigest", "show()", "show"),
@@ -120,6 +121,7 @@ ORDINARY = {
     "jitter": ("from random import uniform", "uniform(1, 1)"),
     "random generator": ("import random\nCHANCE = random.Random(1)", "CHANCE.random() < 2"),
     "method of a random generator": ("import random\ndraw = random.Random(1).choice", "draw('a')"),
+    "writer of rows": ("import csv, io\nOUT = csv.writer(io.StringIO())", "OUT.writerow([1])"),
     "event": ("import asyncio\nDONE = asyncio.Event()", "DONE.is_set()"),
     "mock": ("from unittest.mock import Mock\nAPI = Mock()", "bool(API.ask())"),
     "fake clock": (
