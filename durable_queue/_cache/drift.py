@@ -34,12 +34,16 @@ def begin_call(call: CachedCall) -> None:
     """Note that the function of a call is about to be called."""
     for code in call.state.codes:
         code.settings.begin_call(call)
+        for slot in code.slots:
+            slot.begin_call(call)
 
 
 def end_call(call: CachedCall, *, has_returned: bool) -> None:
     """Note that the function of a call is not running, or not any more."""
     for code in call.state.codes:
         code.settings.end_call(call, has_returned=has_returned)
+        for slot in code.slots:
+            slot.end_call(call)
 
 
 def after_call(call: CachedCall, ran: HandlerReturn) -> Degree:

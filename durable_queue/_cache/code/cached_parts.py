@@ -5,18 +5,18 @@ rules are subclasses.
 """
 
 from collections.abc import Callable
-from functools import cached_property, partial
+from functools import partial
 from typing import Any
 
 from durable_queue._cache.code.definitions import Description
 from durable_queue._cache.code.opaque import settings_of
 from durable_queue._cache.code.parts import Kind, Parts
 from durable_queue._cache.code.readers import loaded_readers
-from durable_queue._cache.code.scope import Scope
+from durable_queue._cache.code.scope import ABSENT, Scope
 from durable_queue._cache.code.secrets import HIDDEN, secrets_in_environment, without_secret
 from durable_queue._cache.code.values import Describer
 from durable_queue._cache.code.variables import Variable
-from durable_queue._core.util.objects import attributes_of, body_of, is_a, lineage_of
+from durable_queue._core.util.objects import is_a
 
 _MOST_KEYS = 100
 """A larger dict holds data and no settings, so its keys are not searched for the names of secrets."""
@@ -34,7 +34,6 @@ class _CachedDescriber(Describer):
         self._readers = loaded_readers()
         self._readable = tuple(kind for kind, _ in self._readers)
         self._secrets = secrets_in_environment()
-        self._lazy_names: dict[type, list[str]] = {}
 
     def describe(self, value: Any) -> Description:
         label, parts = super().describe(value)
@@ -54,20 +53,9 @@ class _CachedDescriber(Describer):
         if is_a(value, self._readable):
             return ()
         found = super().attributes(value) or (settings_of(value) if self.is_opaque(value) else ())
-        filled = self._filled_by_calls(value)
-        return tuple((name, without_secret(name, held)) for name, held in found if name not in filled)
-
-    def _filled_by_calls(self, value: object) -> list[str]:
-        """Return the cached properties that were empty when an object was first seen; `blanks` has the reason."""
-        kind, blanks = type(value), self._scope.blanks
-        if kind not in self._lazy_names:
-            members = (member for base in lineage_of(kind) for member in body_of(base).items())
-            self._lazy_names[kind] = [name for name, member in members if is_a(member, cached_property)]
-        for name in self._lazy_names[kind]:
-            if name not in attributes_of(value):
-                # The object is kept, so that no later one gets the same address.
-                blanks[id(value), f".{name}"] = value
-        return [name for name in self._lazy_names[kind] if (id(value), f".{name}") in blanks]
+        if blanks := self._scope.blank_attributes:
+            found = tuple((name, blanks.get((id(value), name), held)) for name, held in found)
+        return tuple((name, without_secret(name, held)) for name, held in found if held is not ABSENT)
 
 
 class CachedParts(Parts):

@@ -85,6 +85,7 @@ class Code:
         modules: by name, the files of the user's modules that count as a whole.
         uncompared: the variables that hold an object whose contents cannot be read.
         reads_times: whether the code asks when a file was changed, so that equal contents are not enough.
+        slots: the variables that its calls fill.
         settings: the variables that must keep their values for `digests` to stay true.
     """
 
@@ -96,7 +97,8 @@ class Code:
     ) -> None:
         self._root, self._blanks = root, {} if blanks is None else blanks
         self._defaults = {name: default_of(name, value) for name, value in (defaults or {}).items()}
-        self._parts = parts = parts_of_function(CachedParts, root, self._defaults.values(), self._blanks)
+        parts, self.slots = parts_of_function(CachedParts, root, self._defaults.values(), self._blanks)
+        self._parts = parts
         self.scope = parts.scope
         self.functions = list(filter(parts.scope.has_function, parts.functions))
         self.paths: dict[str, str] = {}
@@ -203,7 +205,7 @@ class Code:
 
     @cached_property
     def _parts_in_0_9_0(self) -> Parts:
-        return parts_of_function(PartsOf090, self._root, self._defaults.values(), self._blanks)
+        return parts_of_function(PartsOf090, self._root, self._defaults.values(), self._blanks)[0]
 
     @cached_property
     def digests_in_0_9_0(self) -> Digests:

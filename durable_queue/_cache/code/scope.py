@@ -31,6 +31,10 @@ _FOLDERS_OF_LIBRARIES = {"site-packages", "dist-packages"}
 _STANDARD_LIBRARY = PurePath(getattr(os, "__file__", "")).parent
 
 
+ABSENT = sentinel("ABSENT")
+"""Stands for a `cached_property` that has no value yet."""
+
+
 class Unloaded:
     """Stands for a lazy import that is not carried out. It counts by the name that it imports."""
 
@@ -50,7 +54,7 @@ class Scope:
         layers: the function and the functions that its decorators have wrapped around it.
         instance: the instance of a method, or the object that is called; otherwise None.
         has_bytecode: False if the function was compiled to machine code.
-        blanks: see `parts_of_function`.
+        blank_attributes: by the id of an object and a name, the value that counts for an attribute; see `blanks`.
         has_met_unloaded: whether `global_in` has returned an `Unloaded`.
         follows_namespaces: whether a folder of the user's without ``__init__.py`` counts as the user's package.
         loads_libraries: whether the lazy import of a library is carried out.
@@ -65,7 +69,7 @@ class Scope:
         self.layers: list[FunctionType] = []
         self.instance: object = None
         self.has_bytecode = True
-        self.blanks: dict[tuple[int, str], object] = {}
+        self.blank_attributes: dict[tuple[int, str], object] = {}
         self._unwrap(root)
         self._packages = {name.partition(".")[0] for name in self.homes}
         self._known: dict[str, bool] = {}

@@ -104,7 +104,12 @@ def owners_of(paths: Collection[str], items: Sequence[Words]) -> dict[str, set[i
             indexes[word].add(index)
     words = Words(indexes)
     names = {path: words.split(path) for path in paths}
-    varying = varying_patterns(names.values())
+    # ``part-3.csv`` without an item 3 shows that ``part-1.csv`` does not come from the item 1 either.
+    unexplained = (name.pattern for name in names.values() if not name.words)
+    numbered = {
+        tuple(None if str(token).isdigit() else token for token in pattern) for pattern in unexplained
+    }
+    varying = varying_patterns(names.values()) - numbered
     owners = {
         path: set().union(*(indexes[word] for word in name.words))
         for path, name in names.items()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import BlockingQueue
+from durable_queue import BlockingQueue, run
 from tests.cache.in_a_script.rows import Rows, put, row_function
 from tests.script import world
 
@@ -69,6 +69,34 @@ def test_the_file_of_one_row_may_serve_the_others_too(edited, body):
     put({"texts/en.md": "new"})
 
     assert rows.run()[0][2].endswith("new")
+
+
+@pytest.mark.parametrize("keeper", ["dict", "object"])
+def test_what_calls_have_put_into_a_memo_does_not_count_in_a_later_function_or_run(edited, keeper):
+    """S29.5."""
+    put({"texts/base.md": "old"})
+    source = (
+        "CALLED = []\n" + KEEPERS[keeper] + "".join(row_function("load('base')", name=name) for name in "fg")
+    )
+    script = edited.load(source)
+    for _ in "12":
+        run([script.f.bind(1), script.g.bind(2)], edited.storage)
+    assert script.CALLED == [1, 2]
+
+    script = edited.load(source)
+    run([script.f.bind(1), script.g.bind(2)], edited.storage)
+
+    assert script.CALLED == []
+
+
+def test_what_the_program_puts_into_such_a_variable_between_two_runs_counts(edited):
+    """S29.5."""
+    script = edited.load("CALLED, SIZES = [], {}" + row_function("SIZES.setdefault('page', 64)"))
+    assert run(script.f.bind(1), edited.storage) == 64
+
+    script.SIZES["page"] = 256
+
+    assert run(script.f.bind(1), edited.storage) == 256
 
 
 def test_a_cached_property_that_one_function_fills_does_not_change_the_next_one(edited):

@@ -476,6 +476,20 @@ def test_in_a_batch_a_file_counts_for_the_item_that_names_it(edited):
     assert rows.run() == (["+1", "+two", "+3"], [1, 2, 3])
 
 
+def test_in_a_batch_numbered_files_count_for_all_items_unless_each_number_is_an_item(edited):
+    """S29.27."""
+    put({f"part-{number}.txt": "-" for number in (1, 2, 3)} | {f"data/scan00{row}.txt": "" for row in (1, 2)})
+    all_parts = BATCH.replace(
+        'Path("part-1.txt").read_text()', '"".join(map(Path.read_text, sorted(Path().glob("part*"))))'
+    )
+    rows = Rows(edited, all_parts, rows=[1, 2])
+    rows.run()
+
+    put({"part-1.txt": "+"})
+
+    assert rows.run()[0] == ["+--", "+--"]
+
+
 HOOKS = """
 import sys
 from durable_queue import run, task
