@@ -103,6 +103,11 @@ class State:
         )
 
     @cached_property
+    def spelled_names(self) -> set[str]:
+        """The names of files that the code or a global has in full."""
+        return {*self.paths, *(text for code in self.codes for text in code.all_file_names())}
+
+    @cached_property
     def version_in_0_9_0(self) -> Version:
         """What the releases from 0.5.0 to 0.9.0 have stored for this state."""
         return self._version_of([code.digests_in_0_9_0 for code in self.codes])

@@ -173,7 +173,8 @@ class Watch:
     def _is_own(self, path: str, folders: set[str]) -> bool:
         if folders and not folders.isdisjoint([absolute(path), *folders_above(absolute(path))]):
             return True
-        return bool(self._words.split(path).words)
+        # ``prompt_v1.txt`` in the code has nothing to do with the row 1.
+        return path not in self._call.state.spelled_names and bool(self._words.split(path).words)
 
 
 class _Files:
@@ -231,7 +232,11 @@ class _Files:
         for write in written:
             if not (write.is_added_to or self.has_output(write.path)) and kind_of(write.path) == "file":
                 self.add_input(Listing(listings.PRESENCE, write.path, "file"), is_own=True)
-        used = [*self._outputs, *(absolute(one.path) for one in self._observed.inputs)]
+        # A call that only lists the folder may have handed the names to other processes.
+        read = (
+            one for one in self._observed.inputs if isinstance(one, FileState) or one.kind == listings.TREE
+        )
+        used = [*self._outputs, *(absolute(one.path) for one in read)]
         if written or any(key == name or key in folders_above(name) for name in used):
             return
         if (tree := listing_of(listings.TREE, path)) is None:
@@ -245,7 +250,7 @@ _WITHOUT_FILES = Result("")
 def _is_written(before: FileState, written: Mapping[str, Write]) -> bool:
     """Whether a call is known to write a file. It may have connected to the database of a `Path` only to read it."""
     write = written.get(absolute(before.path))
-    return write is not None and not (write.is_added_to and before.resolved)
+    return write is not None and write.is_seen and not (write.is_added_to and before.resolved)
 
 
 def _key_of(found: FileState | Listing) -> object:

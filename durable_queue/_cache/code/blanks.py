@@ -98,17 +98,18 @@ def parts_of_function(
             blanks.setdefault(place, slot.blank)
         if not _is_blank(variable.value) and (place in blanks or parts.is_opaque(part)):
             stand_ins[place] = blanks.get(place)
+    has_filled_attribute = False
     for owner, name in _filled_attributes(parts, changes):
         read = partial(_attribute_of, owner, name)
         if slot := _slot_of((id(owner), f".{name}"), read(), read):
             slots.append(slot)
-            if not _is_blank(read()):
-                attributes[id(owner), name] = slot.blank
-    if not (stand_ins or attributes):
+            attributes[id(owner), name] = slot.blank
+            has_filled_attribute |= not _is_blank(read())
+    # A later digest, which looks for a changed setting, has to leave them out too.
+    parts.scope.blank_attributes = attributes
+    if not (stand_ins or has_filled_attribute):
         return parts, slots
-    scope = kind.scope_class(root)
-    scope.blank_attributes = attributes
-    with_stand_ins = kind(root, defaults, stand_ins, scope)
+    with_stand_ins = kind(root, defaults, stand_ins, parts.scope)
     with_stand_ins.replaced = [part for part in parts.found if part.variable.place in stand_ins]
     return with_stand_ins, slots
 

@@ -72,6 +72,7 @@ class Function:
         self.reached = {id(one) for one in self.bytecode} | {
             id(one) for code in codes for one in code.objects
         }
+        self._may_keep: dict[CodeType, bool] = {}
         self._memoized = {one for code in codes for one in code.memoized}
 
     @cached_property
@@ -90,10 +91,15 @@ class Function:
             return "user"
         return "library" if self.is_library(module_of_frame(frame)) else "python"
 
-    def is_memoized(self, frame: FrameType) -> bool:
-        """Whether a frame is that of a function with a decorator such as `functools.cache`, which has no frame."""
+    def may_keep(self, frame: FrameType, author: _Author) -> bool:
+        """Whether the function of a frame is memoized, or is the user's and stores something outside itself."""
         code = frame.f_code
-        return code in self._memoized or memoized_code(frame.f_globals.get(code.co_name)) is code
+        if (known := self._may_keep.get(code)) is None:
+            # `functools.cache` has no frame of its own.
+            is_memoized = code in self._memoized or memoized_code(frame.f_globals.get(code.co_name)) is code
+            stores = author == "user" and code.co_name not in CONSTRUCTORS and stores_something(code)
+            known = self._may_keep[code] = stores or (is_memoized and author != "python")
+        return known
 
 
 class Callers:
@@ -171,11 +177,8 @@ class Callers:
                 # A module keeps its loader alive.
                 loader = frame.f_locals["self"]
                 yield loader, attributes_of(loader).get("path", "")
-            elif self._function.is_memoized(frame) and author != "python":
+            elif self._function.may_keep(frame, author):
                 yield code, code.co_filename
-            elif author == "user":
-                if code.co_name not in CONSTRUCTORS and stores_something(code):
-                    yield code, code.co_filename
             elif code.co_varnames[:1] == ("self",) and (author == "library" or module == "functools"):
                 # The innermost object does the loading. One further out matters if other functions reach it.
                 owner = frame.f_locals.get("self")

@@ -21,6 +21,9 @@ from durable_queue._core.util.objects import is_a
 type Handler = Callable[..., object]
 """Gets an observation, the `Callers`, and the arguments of the event."""
 
+_ONLY_SHOW = {"click", "loguru", "rich", "streamlit", "tqdm", "typer"}
+"""These libraries get a path in order to print it. If they do open it, that is seen."""
+
 
 def is_name(value: object) -> bool:
     """Whether an argument may be the name of a file."""
@@ -29,7 +32,7 @@ def is_name(value: object) -> bool:
 
 def on_library_call(observation: Observation, callers: Callers, module: str, paths: list[Any]) -> None:
     """Note that the user's code passes some names to a function of a module."""
-    if observation.function.is_library(module):
+    if observation.function.is_library(module) and module.partition(".")[0] not in _ONLY_SHOW:
         for path in filter(is_name, paths):
             observation.passes(callers, os.fspath(path))
 

@@ -65,6 +65,12 @@ def is_left_out_folder(path: str, *, is_named_by_user: bool) -> bool:
     return is_left_out(os.path.join(path, "any file"), is_named_by_user=is_named_by_user)  # noqa: PTH118
 
 
+def is_project(folder: str) -> bool:
+    """Whether a folder has the working directory or the script in it, and so the state and the outputs of each run."""
+    start = os.path.join(os.path.abspath(folder), "")  # noqa: PTH118
+    return any(f"{os.path.abspath(one)}{os.sep}".startswith(start) for one in [os.curdir, *sys.path[:1]])
+
+
 @lru_cache(maxsize=1024)
 def _is_of_others(name: str, working_directory: str) -> bool:
     """Whether a folder belongs to Python, a library or the system. The project itself may lie in such a place."""

@@ -25,6 +25,7 @@ from durable_queue._cache.reads.left_out import (
     is_left_out,
     is_left_out_folder,
     is_log_or_database,
+    is_project,
     is_secret_file,
 )
 from durable_queue._cache.reads.programs import Started, is_watchdog, names_in
@@ -116,7 +117,7 @@ class Observation:
     def passes(self, callers: Callers, path: str, *, to_program: bool = False) -> None:
         """Note that a library or a program gets the name of a file or a folder, or a pattern."""
         if kind_of(path) == "folder":
-            if not is_left_out_folder(path, is_named_by_user=False):
+            if not (is_project(path) or is_left_out_folder(path, is_named_by_user=False)):
                 folders, path = self.trace.named_folders, self._spelled(path)
                 folders[path] = to_program or folders.get(path, False)
         elif "*" in (pattern := _NUMBER_IN_NAME.sub("*", path)) and not kind_of(path):
@@ -135,6 +136,8 @@ class Observation:
             return
         if has_status:
             self.trace.programs.append(Started.by(callers))
+        if folder:
+            self.passes(callers, folder, to_program=True)
         for name in names_in(command):
             path = os.path.join(folder, name)
             is_name = (looks_like_file_name(name) or name.endswith("/*")) and " " not in name

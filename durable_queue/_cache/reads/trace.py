@@ -34,7 +34,10 @@ _MOST_BESIDE_OUTPUTS = 100
 """How many older files of a folder with outputs count one by one. More are likely the outputs of earlier runs."""
 
 _outputs: deque[str] = deque(maxlen=10_000)
-"""The files that programs have lately written into such folders. They are no inputs of the next row."""
+"""The files that programs and libraries have lately written. They are no inputs of the next row."""
+
+_TICK = 10_000_000
+"""How many nanoseconds the clock of a disk may lag behind."""
 
 
 class Trace:
@@ -124,15 +127,29 @@ class Trace:
 
     def _check_file(self, read: Read, before: FileState) -> None:
         """Take the digest of a file, or note that a program or a library has written it."""
-        was_awaited = (read.key[0], PRESENCE) in self.reads
-        is_new = _is_since(self.began, before.changed) and not was_awaited
-        if is_new or (read.how is not OPENED and not is_unchanged(before, with_time=True)):
+        if self._is_new(before) and (read.key[0], PRESENCE) not in self.reads:
+            # A call that has asked for it may only have waited for it.
+            self._note_new(before)
+        elif read.how is not OPENED and not is_unchanged(before, with_time=True):
             self.note_unseen_write(read, before)
         elif is_unchanged(before):
             read.found = with_digest(before)
         elif not before.digest and before.size is not None:
             # Somebody has edited it after the call has read it.
             read.found = before.as_unknown()
+
+    def _is_new(self, state: FileState) -> bool:
+        """Whether a file was written during the call."""
+        if not _is_since(self.began - _TICK, state.changed):
+            return False
+        # Within a tick, the time does not tell. What programs have written for other rows is likely theirs again.
+        return state.changed >= self.began or (
+            bool(self.programs) and absolute(state.path) in _outputs.copy()
+        )
+
+    def _note_new(self, state: FileState) -> None:
+        self.written.setdefault(absolute(state.path), Write(state.path, is_seen=False))
+        _outputs.append(absolute(state.path))
 
     def _inherit(self, read: Read) -> tuple[FileState | Listing, bool]:
         """Return what counts of a kept read, and whether the disk had something else before this call began."""
@@ -158,11 +175,10 @@ class Trace:
         if (files := files_below(folder)) is None:
             has_new_file = _is_since(self.began, Path(folder).stat().st_mtime_ns)
             return [] if has_new_file and not is_given else None
-        if not (new := [one for one in files if _is_since(self.began, one.changed)]):
+        if not (new := list(filter(self._is_new, files))):
             return [tree_of(folder, files)]
         for state in new:
-            self.written.setdefault(absolute(state.path), Write(state.path, is_seen=False))
-            _outputs.append(absolute(state.path))
+            self._note_new(state)
         # It may hold inputs too, as the folder of a build does.
         outputs = {*_outputs.copy(), *self.written}
         others = [one for one in files if absolute(one.path) not in outputs]

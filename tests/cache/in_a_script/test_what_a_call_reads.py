@@ -180,12 +180,12 @@ def test_the_script_names_the_first_changed_file_of_a_row(edited):
 
 def test_by_arguments_only_the_files_count_that_an_argument_names(edited):
     """S29.12."""
-    put(DATA | {"prompt": "Old:"})
-    body = f"Path('prompt').read_text() + Path({NAME}).read_text()"
+    put(DATA | {"a_prompt.txt": "Old:"})
+    body = f"Path('a_prompt.txt').read_text() + Path({NAME}).read_text()"
     rows = Rows(edited, row_function(body, options="cache='arguments'"))
     rows.run()
 
-    put({"prompt": "New:", "data/b.txt": "TWO"})
+    put({"a_prompt.txt": "New:", "data/b.txt": "TWO"})
 
     assert rows.run() == (["Old:one", "New:TWO"], ["b"])
 
@@ -300,6 +300,30 @@ def test_a_folder_among_the_arguments_counts_by_what_the_call_uses(edited):
     put({"a/text": "ONE", "b/text": "TWO"})
 
     assert rows.run("f.bind(Path(row))") == (["ONE", 0], [Path("a"), Path("b")])
+
+
+@pytest.mark.parametrize(
+    "body", ["len(os.listdir(row))", "subprocess.call([sys.executable, '-c', '', 'a.txt'], cwd=row)"]
+)
+def test_a_folder_among_the_arguments_counts_as_a_whole_if_others_may_have_read_it(edited, body):
+    """S29.6, S29.27."""
+    put(DATA)
+    rows = Rows(edited, row_function(body), rows="a")
+    assert [len(rows.run("f.bind(Path('data'))")[1]) for _ in "12"] == [1, 0]
+
+    put({"data/b.txt": "TWO"})
+
+    assert len(rows.run("f.bind(Path('data'))")[1]) == 1
+
+
+def test_the_folder_of_the_project_is_no_input_of_a_program(edited):
+    """S29.27: each run changes it."""
+    rows = Rows(edited, row_function("subprocess.call([sys.executable, '-c', '', os.getcwd()])"), rows="a")
+    rows.run()
+
+    put({"report.txt": "written by the script"})
+
+    assert rows.run()[1] == []
 
 
 def test_a_folder_that_is_too_large_is_not_cached(edited, monkeypatch):

@@ -122,6 +122,9 @@ class Program:
 
     def _draw_function(self, chance, name, uses):
         [form] = chance.choices(list(_FORMS), [4, 1, 1, 2])
+        # S29.27: in a batch of the rows 1, 2 and 3, files with these numbers count as the files of those rows.
+        if form == "batch" and self.keys[0] == "1" and any("part-1.txt" in one.way.files for one in uses):
+            form = next(iter(_FORMS))
         return Function(name, form, [self.uses[0], *uses])
 
     def files(self, *, is_plain=False):
