@@ -61,7 +61,7 @@ def upgraded(result: Result, state: State) -> Result:
         return result._replace(inputs=state.inputs)
     compared, seen = {one.path for one in [*result.own_files, *result.global_files]}, state.paths_in_0_4_0()
     others = list(filter(None, map(state_or_none, state.paths.keys() - compared)))
-    added = [one._replace(stamp="") for one in others if one.path not in seen]
+    added = [one for one in others if one.path not in seen]
     return result._replace(
         digest=state.digest,
         inputs=state.inputs,

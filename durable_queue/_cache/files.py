@@ -64,7 +64,8 @@ class FileState(NamedTuple):
         size: None if nothing is there.
         modified: the modification time in nanoseconds; None if nothing is there.
         digest: that of the contents; empty if the file is compared by its size and time.
-        stamp: the time of its last change of any kind, and its number; empty if that does not vouch for the contents.
+        stamp: the time of its last change of any kind, and its number. Without that number it equals no file's
+            stamp, and so does not vouch for the contents.
     """
 
     path: str
@@ -173,7 +174,7 @@ def with_digest(state: FileState) -> FileState:
     if state.digest or state.size is None:
         return state
     if state.size > MOST_BYTES or is_database(state.path):
-        return state._replace(stamp="")
+        return state
     is_vouched_for = bool(state.stamp) and _is_settled(state)
     try:
         digest = _known_digest(state) if is_vouched_for else _read_digest(state)
@@ -182,7 +183,9 @@ def with_digest(state: FileState) -> FileState:
         digest = ""
     if digest is None:
         return state.as_unknown()
-    return state._replace(digest=digest, stamp=state.stamp if digest and is_vouched_for else "")
+    return state._replace(
+        digest=digest, stamp=state.stamp if is_vouched_for else state.stamp.partition(" ")[0]
+    )
 
 
 def _is_settled(state: FileState) -> bool:
@@ -242,5 +245,5 @@ def restamped(state: FileState) -> FileState:
     now = state_or_none(state.path, resolves=bool(state.resolved))
     if now is None or (now.modified, now.stamp) == (state.modified, state.stamp):
         return state
-    now = with_digest(now)
-    return now if now.stamp and now.digest == state.digest else state
+    read = with_digest(now)
+    return read if (read.digest, read.stamp) == (state.digest, now.stamp) else state

@@ -136,7 +136,7 @@ class Observation:
             return
         if has_status:
             self.trace.programs.append(Started.by(callers))
-        if folder:
+        if self._words.split(folder).words:
             self.passes(callers, folder, to_program=True)
         for name in names_in(command):
             path = os.path.join(folder, name)
