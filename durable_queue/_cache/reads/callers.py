@@ -76,8 +76,13 @@ class Function:
         self._memoized = {one for code in codes for one in code.memoized}
 
     @cached_property
+    def literals(self) -> Words:
+        """The strings in its code and its globals, which may be in the name of a file whatever the arguments are."""
+        return Words.among(one for code in self._codes for one in code.constants if type(one) is str)
+
+    @cached_property
     def constants(self) -> Words:
-        """The words in its code and its globals, which may be in the name of a file whatever the arguments are."""
+        """The `literals`, and the strings in its global collections."""
         return Words.among(one for code in self._codes for one in _texts_among(code.constants))
 
     def is_library(self, module: str) -> bool:

@@ -220,4 +220,4 @@ class Observation:
             whole = self.trace.conclude(paths_in(list(self._arguments)) if self.trace.named_folders else ())
         except OSError:
             return [Observed(has_unknown_input=True)] * count
-        return [whole] if count == 1 else for_each_item(whole, self._words_of_each)
+        return [whole] if count == 1 else for_each_item(whole, self._words_of_each, self.function.literals)

@@ -187,9 +187,9 @@ class Trace:
         return [tree_of(folder, files)] if is_given else []
 
 
-def for_each_item(whole: Observed, items: Sequence[Words]) -> list[Observed]:
+def for_each_item(whole: Observed, items: Sequence[Words], literals: Words) -> list[Observed]:
     """Give each item of a batch the files whose names come from it, and those whose names come from no item."""
-    owners = owners_of({one.path for one in [*whole.inputs, *whole.written.values()]}, items)
+    owners = owners_of({one.path for one in [*whole.inputs, *whole.written.values()]}, items, literals)
     everyone = range(len(items))
     if not owners:
         return [whole for _ in everyone]

@@ -95,8 +95,11 @@ def varying_patterns(names: Iterable[Name]) -> set[tuple[str | None, ...]]:
     return {pattern for pattern, count in counts.items() if count > 1}
 
 
-def owners_of(paths: Collection[str], items: Sequence[Words]) -> dict[str, set[int]]:
-    """Return the paths that belong to only some items of a batch, each with the indexes of those items."""
+def owners_of(paths: Collection[str], items: Sequence[Words], literals: Words) -> dict[str, set[int]]:
+    """Return the paths that belong to only some items of a batch, each with the indexes of those items.
+
+    A word among the `literals` of the code tells nothing, because any item may fall back on that file.
+    """
     common = frozenset.intersection(*(item.all for item in items))
     indexes = defaultdict(set)
     for index, item in enumerate(items):
@@ -116,7 +119,9 @@ def owners_of(paths: Collection[str], items: Sequence[Words]) -> dict[str, set[i
         if name.pattern in varying
     }
     # Where most items have no file of their own, the few matches are chance.
-    return owners if 2 * len(set().union(*owners.values())) > len(items) else {}
+    if 2 * len(set().union(*owners.values())) <= len(items):
+        return {}
+    return {path: found for path, found in owners.items() if not names[path].words <= literals.all}
 
 
 def _tokens_of_path(path: str) -> Word:

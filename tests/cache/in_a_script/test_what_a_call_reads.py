@@ -514,6 +514,18 @@ def test_in_a_batch_numbered_files_count_for_all_items_unless_each_number_is_an_
     assert rows.run()[0] == ["+--", "+--"]
 
 
+def test_in_a_batch_the_file_of_an_item_counts_for_all_if_the_code_names_that_item(edited):
+    """S29.27."""
+    put({f"data/scan00{row}.txt": "-" for row in (1, 2, 3)})
+    fallback = BATCH.replace('Path("part-1.txt")', 'Path("data", "scan" + "001".lower()).with_suffix(".txt")')
+    rows = Rows(edited, fallback, rows=[1, 2, 3])
+    rows.run()
+
+    put({"data/scan001.txt": "+"})
+
+    assert rows.run()[0] == ["++", "+-", "+-"]
+
+
 HOOKS = """
 import sys
 from durable_queue import run, task

@@ -212,7 +212,10 @@ class ReadsStory:
         function = self._functions[call[0]]
         folders = tuple(f"{one.name}/" for one in function.uses)
         of_all_rows = {name: text for name, text in self._contents.items() if name.startswith(folders)}
-        of_row = plain, [_text_of(self._plain / one) for one in self._outputs_of(function.uses, call[1:])]
+        outputs = [_text_of(self._plain / one) for one in self._outputs_of(function.uses, call[1:])]
+        # A listing may give the same texts under other names.
+        others = set(self._program.keys) - {call[1]}
+        of_row = plain, outputs, {name for name in of_all_rows if not any(key in name for key in others)}
         last_of_row, last_of_all_rows = self._last.get(call, (None, None))
         self._last[call] = of_row, of_all_rows
         require(count <= 1, "a call runs twice", call)
