@@ -124,12 +124,13 @@ def _is_without_data(value: object) -> bool:
     # This is the usual place for one client in each thread. A subclass is more likely to hold settings.
     if type(value) is threading.local or _is_state_of_standard_library(value):
         return True
-    level = [value]
+    near = level = [value]
     for _ in range(_LEVELS):
-        if any(map(_can_be_closed, level)):
-            return True
         level = list(islice((held for one in level for held in _held_by(one)), _MOST_HELD))
-    return any(map(_can_be_closed, level))
+        near = near + level
+    # A pipeline around a neural network has a lock or a device too, and is no client.
+    networks = loaded("torch.nn.modules.module.Module")
+    return any(map(_can_be_closed, near)) and not any(is_a(one, networks) for one in near)
 
 
 def _is_state_of_standard_library(value: object) -> bool:

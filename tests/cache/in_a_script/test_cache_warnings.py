@@ -3,6 +3,7 @@
 import sys
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -68,6 +69,19 @@ def test_an_object_that_cannot_be_compared_is_refused_until_the_user_takes_over(
     assert [(one.calls, one.warnings) for one in runs] == [(1, []), (0, []), (0, [])]
     with pytest.raises(TaskFailedError, match=f"the contents of {name},"):
         edited(definitions + function(f"bool({body})"))
+
+
+def test_an_object_around_a_network_of_torch_is_no_client(edited, monkeypatch):
+    """S29.5: a pipeline of transformers holds a `torch.device`, which can be used in a `with`."""
+    torch = ModuleType("torch.nn.modules.module")
+    torch.Module = type("Module", (), {"__module__": torch.__name__})
+    monkeypatch.setitem(sys.modules, torch.__name__, torch)
+    pipeline = (
+        f"import sys\nP = of_library(device=threading.Lock(), model=sys.modules[{torch.__name__!r}].Module())"
+    )
+
+    with pytest.raises(TaskFailedError, match="the contents of P,"):
+        edited(LIBRARY + pipeline + function("bool(P)"))
 
 
 def test_a_plan_tells_of_the_refusal(edited):
