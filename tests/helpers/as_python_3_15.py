@@ -5,6 +5,7 @@ Each lazy import becomes an ordinary one, as under Nuitka. So the tests of what 
 
 import builtins
 import re
+import sys
 import types
 from importlib.machinery import SourceFileLoader
 
@@ -21,5 +22,6 @@ def _without_lazy(loader, data, path, *args, **options):
 
 SourceFileLoader.source_to_code = _without_lazy
 types.LazyImportType = type("LazyImportType", (), {})
+sys.lazy_modules = set()
 builtins.sentinel = typing_extensions.sentinel
 builtins.frozendict = type("frozendict", (dict,), {})

@@ -123,6 +123,9 @@ class Callers:
     def frames(self) -> list[FrameType]:
         """The frames. Many events do not need them."""
         frames, frame = [], self._innermost
+        if frame is not None and type(open) is FunctionType and frame.f_code is open.__code__:
+            # A tool has wrapped `open`, and only passes the name on.
+            frame = frame.f_back
         while frame is not None and not _is_outside_call(frame):
             frames.append(frame)
             frame = frame.f_back

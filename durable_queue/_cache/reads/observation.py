@@ -135,7 +135,9 @@ class Observation:
         if callers.is_for_python or is_watchdog(callers):
             return
         if has_status:
-            self.trace.programs.append(Started.by(callers))
+            self.trace.programs.append(started := Started.by(callers))
+            # On Windows the event has the arguments joined into one line.
+            command = started.process.args
         if self._words.split(folder).words:
             self.passes(callers, folder, to_program=True)
         for name in names_in(command):

@@ -7,6 +7,7 @@ import pytest
 
 from durable_queue import forget
 from tests.cache.in_a_script.rows import Rows, put, row_function
+from tests.helpers.platforms import needs_lazy_imports
 from tests.script.edited import ADVICE, function
 
 pytestmark = pytest.mark.medium
@@ -98,6 +99,7 @@ def library(monkeypatch, unload):
     monkeypatch.syspath_prepend(Path("site-packages").absolute())
 
 
+@needs_lazy_imports
 @pytest.mark.parametrize(
     ("definitions", "body"),
     [
