@@ -24,19 +24,8 @@ _Author = Literal["user", "library", "python"]
 
 _PASS_NAMES_ON = {
     *("genericpath", "glob", "os", "pathlib", "asyncio", "concurrent", "threading"),
-    *(
-        "bz2",
-        "codecs",
-        "compression",
-        "configparser",
-        "fileinput",
-        "gzip",
-        "lzma",
-        "tarfile",
-        "wave",
-        "xml",
-        "zipfile",
-    ),
+    *("bz2", "compression", "gzip", "lzma", "tarfile", "zipfile"),
+    *("codecs", "configparser", "fileinput", "wave", "xml"),
 }
 """These modules open only what their caller has named."""
 

@@ -137,7 +137,7 @@ class Observation:
         if has_status:
             self.trace.programs.append(started := Started.by(callers))
             # On Windows the event has the arguments joined into one line.
-            command = started.process.args
+            command = started.process.args if os.name == "nt" else command
         if self._words.split(folder).words:
             self.passes(callers, folder, to_program=True)
         for name in names_in(command):

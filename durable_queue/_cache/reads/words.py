@@ -21,6 +21,7 @@ from durable_queue._cache.files import looks_like_file_name
 from durable_queue._core.util.held_paths import members_of, parts_of
 
 type Word = tuple[str, ...]
+type Pattern = tuple[str | None, ...]
 
 _TOKEN = re.compile(r"0*(\d+)|([^\W\d_]+)")
 _MOST_TEXTS = 2000
@@ -36,7 +37,7 @@ class Name(NamedTuple):
     """
 
     words: frozenset[Word]
-    pattern: tuple[str | None, ...]
+    pattern: Pattern
 
 
 class Words:
@@ -86,7 +87,7 @@ def texts_in(value: object) -> Iterator[str]:
             yield str(one)
 
 
-def varying_patterns(names: Iterable[Name]) -> set[tuple[str | None, ...]]:
+def _varying_patterns(names: Iterable[Name]) -> set[Pattern]:
     """Return the patterns that different arguments have filled in.
 
     One file proves nothing: ``part-1.csv`` may be a constant, although the first row has the number 1.
@@ -112,7 +113,7 @@ def owners_of(paths: Collection[str], items: Sequence[Words], literals: Words) -
     numbered = {
         tuple(None if str(token).isdigit() else token for token in pattern) for pattern in unexplained
     }
-    varying = varying_patterns(names.values()) - numbered
+    varying = _varying_patterns(names.values()) - numbered
     owners = {
         path: set().union(*(indexes[word] for word in name.words))
         for path, name in names.items()

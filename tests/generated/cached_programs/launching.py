@@ -52,7 +52,7 @@ def _as_new_process():
     """Let the cache forget what it knows of this process, such as the files that its imports have loaded."""
     name = os.urandom(8).hex()
     with (
-        patch.dict(kept._kept, clear=True),
+        patch.dict(kept._shelves, clear=True),
         patch.dict(loaded_files._first_looks, clear=True),
         patch.object(states, "THIS_PROCESS", name),
         patch.object(watch, "THIS_PROCESS", name),
