@@ -2,13 +2,13 @@
 
 import json
 import os
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
-from itertools import combinations
 from typing import NamedTuple
 
 from durable_queue._cache.entries import Result, entry_name
+from durable_queue._cache.spellings import other_spellings
 from durable_queue._cache.states import State
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.errors import PayloadError
@@ -40,9 +40,6 @@ lazy from durable_queue._core.engine.registry.earlier_calls import (
 
 BY_VALUE = "cache_by"
 """Stands where the other entries have their arguments and the digest of their code."""
-
-_MOST_DEFAULTS = 4
-"""For how many defaults `forget` tries each spelling that an entry of 0.9.0 may have."""
 
 
 class IdentifiedCall(NamedTuple):
@@ -147,8 +144,7 @@ class CachedCall:
     Attributes:
         arguments: the decoded ones.
         outputs: the results that are filled into those.
-        spelled_defaults: the arguments that are equal to their defaults, and so count as left out.
-        identity: the function and the other arguments, in their stored form.
+        identity: the function and the arguments, in their stored form.
         folder: the working directory; None if no argument is a relative path.
         name: that of its entry.
         paths: those among its arguments.
@@ -168,12 +164,10 @@ class CachedCall:
         folder: str | None,
         state: State,
         paths: Sequence[str],
-        spelled_defaults: Collection[str],
     ) -> None:
         self.task, self.task_type, self.state, self.paths = task, task_type, state, paths
         self.arguments, self.outputs, self.folder = arguments, outputs, folder
-        self.spelled_defaults = spelled_defaults
-        self.identity = _identity_of(task, task_type, arguments, outputs, spelled_defaults)
+        self.identity = _identity_of(task, task_type, arguments, outputs)
         self.name = self.name_in(folder)
         self.results: Sequence[Result] = ()
         self.stored_at: datetime | None = None
@@ -188,6 +182,18 @@ class CachedCall:
     def name_in(self, folder: str | None) -> str:
         """Return the name that its entry has in a working directory."""
         return entry_name(*self.identity, folder)
+
+
+class Twin(NamedTuple):
+    """Another form of a call, under whose name its result may be stored.
+
+    Attributes:
+        is_of_0_9_0: whether it has the arguments that this release gave the call, such as a datetime in UTC.
+    """
+
+    name: str
+    state: State
+    is_of_0_9_0: bool = False
 
 
 class CachedFunctions:
@@ -221,17 +227,10 @@ class CachedFunctions:
         arguments: object,
         results: Results | None,
         working_directory: Callable[[], str] = os.getcwd,
-        *,
-        as_spelled: bool = False,
     ) -> CachedCall:
-        """Return the call of a task, given its decoded arguments and the results that are filled into those.
-
-        With `as_spelled`, an argument counts even if it is equal to its default, as it did up to release 0.9.0.
-        """
+        """Return the call of a task, given its decoded arguments and the results that are filled into those."""
         given, function = vars(arguments), self._code_of(task_type)
-        defaults = self._defaults[task_type]
-        spelled = () if as_spelled or not defaults else _spelled_defaults(task, task_type, given, defaults)
-        left_out = {name: value for name, value in defaults.items() if name not in given or name in spelled}
+        left_out = {name: value for name, value in self._defaults[task_type].items() if name not in given}
         values = [*given.values(), *left_out.values()]
         paths: Sequence[str] = ()
         classes: tuple[type, ...] = ()
@@ -243,37 +242,40 @@ class CachedFunctions:
             classes = tuple(
                 dict.fromkeys(one for one in map(type, parts) if one.__module__ in function.scope)
             )
-        key = task_type, tuple(left_out), classes
-        if key not in self._states:
-            codes = [function, *map(self._code_of, classes)]
-            self._states[key] = State(
-                codes, task_type.version, left_out, does_code_decide=task_type.cache is True
-            )
         return CachedCall(
             task,
             task_type,
             arguments=arguments,
             outputs=results,
             folder=_folder_for(paths, working_directory),
-            state=self._states[key],
+            state=self._state_of(task_type, tuple(left_out), tuple(map(self._code_of, classes))),
             paths=paths,
-            spelled_defaults=spelled,
         )
 
-    def twins_of(self, call: CachedCall) -> list[CachedCall]:
-        """Return the same call in the forms under whose names an earlier release may have stored it."""
+    def twins_of(self, call: CachedCall) -> list[Twin]:
+        """Return the other forms of a call that has no entry."""
         task, task_type, twins = call.task, call.task_type, []
-        spelled = call
-        if call.spelled_defaults:
-            spelled = self.call_of(task, task_type, call.arguments, call.outputs, as_spelled=True)
-            twins.append(spelled)
         with suppress(PayloadError):
             may_differ = _may_differ_in_0_9_0(task) and not was_refused(task, task_type)
-            if may_differ and earlier_payload(task, task_type, call.outputs) != spelled.identity[-1]:
+            if may_differ and earlier_payload(task, task_type, call.outputs) != call.identity[-1]:
                 record, results = _in_0_9_0(task, task_type, call.outputs)
-                arguments = task_type.decode(record, results)
-                twins.append(self.call_of(record, task_type, arguments, results, as_spelled=True))
+                earlier = self.call_of(record, task_type, task_type.decode(record, results), results)
+                twins.append(Twin(earlier.name, earlier.state, is_of_0_9_0=True))
+        for left_out, identity in other_spellings(
+            task, task_type, vars(call.arguments), self._defaults[task_type]
+        ):
+            state = self._state_of(task_type, left_out, tuple(call.state.codes[1:]))
+            twins.append(Twin(entry_name(*identity, call.folder), state))
         return twins
+
+    def _state_of(self, task_type: TaskType, left_out: tuple[str, ...], classes: tuple[Code, ...]) -> State:
+        key = task_type, left_out, classes
+        if key not in self._states:
+            codes = [self._code_of(task_type), *classes]
+            self._states[key] = State(
+                codes, task_type.version, left_out, does_code_decide=task_type.cache is True
+            )
+        return self._states[key]
 
     def _code_of(self, source: TaskType | type) -> Code:
         if source not in self._codes:
@@ -304,67 +306,18 @@ def entry_names(task: StoredTask, task_type: TaskType, results: Results | None =
 
 
 def _names_by_arguments(task: StoredTask, task_type: TaskType, results: Results | None) -> list[str]:
-    """Return the name of a call's entry, and those that it has had with its defaults spelled out."""
     arguments, defaults = task_type.decode(task, results), _defaults_of(task_type)
-    given = vars(arguments)
-    folder = _folder_for(paths_among(parts_of(list((defaults | given).values()))), os.getcwd)
-    spelled = _spelled_defaults(task, task_type, given, defaults)
-    identities = [
-        _identity_of(task, task_type, arguments, results, one) for one in dict.fromkeys([spelled, ()])
-    ]
-    if task.payload_version == task_type.version:
-        others = {name: value for name, value in given.items() if name not in spelled}
-        free = [name for name in defaults if name not in others][:_MOST_DEFAULTS]
-        for names in (names for count in range(len(free)) for names in combinations(free, count + 1)):
-            # A default may be any object.
-            with suppress(PayloadError):
-                payload = _written(task, task_type, others | {name: defaults[name] for name in names})
-                identities.append((task.type, None, payload))
-    return [entry_name(*identity, folder) for identity in dict.fromkeys(identities)]
-
-
-def _spelled_defaults(
-    task: StoredTask, task_type: TaskType, given: Mapping[str, object], defaults: Mapping[str, object]
-) -> tuple[str, ...]:
-    if task.payload_version != task_type.version:
-        return ()
-    return tuple(
-        name for name, default in defaults.items() if name in given and _is_same(given[name], default)
-    )
-
-
-def _is_same(value: object, default: object) -> bool:
-    # 1 equals True, and a dict equals one in another order. An array gives no plain answer.
-    with suppress(ValueError):
-        return type(value) is type(default) and (value == default) is True and repr(value) == repr(default)
-    return False
+    folder = _folder_for(paths_among(parts_of(list((defaults | vars(arguments)).values()))), os.getcwd)
+    others = (identity for _, identity in other_spellings(task, task_type, vars(arguments), defaults))
+    return [entry_name(*one, folder) for one in [_identity_of(task, task_type, arguments, results), *others]]
 
 
 def _identity_of(
-    task: StoredTask,
-    task_type: TaskType,
-    arguments: object,
-    results: Results | None,
-    without: Collection[str],
+    task: StoredTask, task_type: TaskType, arguments: object, results: Results | None
 ) -> tuple[object, ...]:
-    if without:
-        # Outputs may be too large to be written as one payload.
-        with suppress(PayloadError):
-            others = {name: value for name, value in vars(arguments).items() if name not in without}
-            return task.type, None, _written(task, task_type, others)
     # Without this, each `version` would keep an entry of its own.
     older_version = None if task.payload_version == task_type.version else task.payload_version
     return task.type, older_version, _payload_of(task, task_type, arguments, results)
-
-
-def _written(
-    task: StoredTask, task_type: TaskType, arguments: Mapping[str, object]
-) -> tuple[str, str | None]:
-    """Return what `_payload_of` does, for a call of the same function with other arguments."""
-    codec = task_type.for_form(task.call_form).codec
-    assert isinstance(codec, FunctionCodec)
-    text, facts = codec.write(arguments)
-    return text, facts_text(without_facts(facts, AS_IS, CONVERTED, EXACT))
 
 
 def _folder_for(paths: Sequence[str], working_directory: Callable[[], str]) -> str | None:

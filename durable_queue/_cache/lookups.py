@@ -10,7 +10,7 @@ from typing import NamedTuple, cast
 
 from durable_queue._cache import folders, names, sentences
 from durable_queue._cache.by_value import ByValue, why_unreadable
-from durable_queue._cache.calls import CachedCall, CachedFunctions
+from durable_queue._cache.calls import CachedCall, CachedFunctions, Twin
 from durable_queue._cache.drift import changed_settings
 from durable_queue._cache.earlier_releases import for_state, upgraded, with_files_by_role
 from durable_queue._cache.entries import Result, results_in, text_of
@@ -80,7 +80,7 @@ class Lookups:
             self.folders.read(entries.get(folders.ENTRY))
         twins = {}
         for call in calls:
-            self._give_results(call, entries.get(call.name), call)
+            self._give_results(call, entries.get(call.name), Twin(call.name, call.state))
             if call.name not in entries and (found := self.functions.twins_of(call)):
                 twins[call] = found
         if twins:
@@ -91,17 +91,23 @@ class Lookups:
                 if twin := next((one for one in found if one.name in entries), None):
                     self._give_results(call, entries[twin.name], twin)
 
-    def _give_results(self, call: CachedCall, entry: CacheEntry | None, twin: CachedCall) -> None:
+    def _give_results(self, call: CachedCall, entry: CacheEntry | None, twin: Twin) -> None:
         """Give a call the results of an entry, which is stored under the name of `twin`."""
         results = results_in(entry.text) if entry else []
-        if twin.task is not call.task:
-            # It has the arguments of 0.9.0. A later result under that name is of a call with other classes or zones.
+        if twin.is_of_0_9_0:
+            # A later result under that name is of a call with other classes or zones.
             results = [one for one in results if not one.is_exact]
         if call.is_refused:
             # Only the results of the earlier releases stay hits, because those did not refuse such a function.
             results = [one for one in results if not one.is_observed]
         results = [for_state(one, twin.state, call.state) for one in results]
-        call.stored_at = entry.stored_at if entry and (results or twin is call) else None
+        if twin.name != call.name and not twin.is_of_0_9_0:
+            # Other code may have another default. If that code came back, this would not be the same call.
+            results = [
+                one if call.state.has_code_of(one) else one._replace(digest=names.UNKNOWN_CODE)
+                for one in results
+            ]
+        call.stored_at = entry.stored_at if entry and (results or twin.name == call.name) else None
         call.results = [self._split_files(call, one) if one.has_form_of_0_4_0 else one for one in results]
         call.has_missed = not any(map(call.state.accepts, call.results)) or refusal_of(call) is not None
 

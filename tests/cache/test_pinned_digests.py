@@ -48,7 +48,6 @@ def earlier_digests(monkeypatch):
     monkeypatch.setattr(code, "CachedParts", PartsOf090)
     monkeypatch.setattr(code, "files_of_modules", lambda *_: {})
     monkeypatch.setattr(calls.CachedCall, "is_refused", False)
-    monkeypatch.setattr(calls, "_spelled_defaults", lambda *_: ())
 
 
 def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks, earlier_digests):

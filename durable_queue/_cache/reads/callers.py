@@ -49,6 +49,7 @@ class Function:
     Attributes:
         bytecode: that of the user's functions which it may call.
         modules: the files of the modules that its digest covers as a whole.
+        imported: the files of those that its calls have imported by a computed name.
         reached: the ids of its functions' code and of the objects in its globals.
     """
 
@@ -61,6 +62,7 @@ class Function:
         self.reached = {id(one) for one in self.bytecode} | {
             id(one) for code in codes for one in code.objects
         }
+        self.imported: set[str] = set()
         self._may_keep: dict[CodeType, bool] = {}
         self._memoized = {one for code in codes for one in code.memoized}
 

@@ -43,7 +43,11 @@ class _Keeper(NamedTuple):
     function: str | None
 
     def is_reached_by(self, function: Function) -> bool:
-        return id(self.get()) in function.reached or self.file in function.modules
+        return (
+            id(self.get()) in function.reached
+            or self.file in function.modules
+            or self.file in function.imported
+        )
 
 
 class _Kept(NamedTuple):

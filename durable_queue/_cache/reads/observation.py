@@ -91,6 +91,7 @@ class Observation:
     def imports(self, callers: Callers, name: str) -> None:
         """Note the import of a module by a computed name, which opens no file if the module is loaded already."""
         for file in set(files_of_modules([name], self.function.scope).values()) - self.function.modules:
+            self.function.imported.add(file)
             self._note_file(callers, file, ASKED, is_named_by_user=True)
 
     def lists(self, callers: Callers, path: str, kind: str = listings.FOLDER) -> None:

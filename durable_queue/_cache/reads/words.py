@@ -1,10 +1,10 @@
 """Tells whether the name of a file comes from an argument, as in ``f"data/{name}.txt"``.
 
-Names and arguments are compared as rows of letters and numbers. So ``My Page`` is found in ``my-page.html``, and 7 is
-found in ``scan007.png``.
+Names and arguments are compared as rows of letters and numbers, without a suffix. So ``My Page`` is found in
+``my-page.html``, and 7 is found in ``scan007.png``.
 """
 
-# ruff: noqa: PTH109, PTH119, PTH122 - a Path may raise for a text that is no name
+# ruff: noqa: PTH109, PTH119 - a Path may raise for a text that is no name
 
 import os
 import re
@@ -24,6 +24,7 @@ type Word = tuple[str, ...]
 type Pattern = tuple[str | None, ...]
 
 _TOKEN = re.compile(r"0*(\d+)|([^\W\d_]+)")
+_SUFFIX = re.compile(r"(?<=[^\s./\\])\.\d?[A-Za-z]\w{0,7}$")
 _MOST_TEXTS = 2000
 _LONGEST_TEXT = 500
 
@@ -54,10 +55,10 @@ class Words:
 
     @classmethod
     def among(cls, candidates: Iterable[str]) -> Words:
-        """Return the words of some texts. One that looks like the name of a file also counts without its suffix."""
+        """Return the words of some texts. One that looks like a path also counts without its folders."""
         texts = [text for text in candidates if len(text) < _LONGEST_TEXT]
         names = [os.path.basename(text) for text in texts if looks_like_file_name(text)]
-        return cls(map(_tokens_of_path, [*texts, *names, *(os.path.splitext(name)[0] for name in names)]))
+        return cls(map(_tokens_of_path, [*texts, *names]))
 
     def split(self, path: str) -> Name:
         """Find the words in a path. Where two overlap, the one that begins first counts, and of those the longer."""
@@ -73,7 +74,7 @@ class Words:
 
     def has_stem_of(self, path: str) -> bool:
         """Whether the name of a file is an argument and a suffix, and nothing else."""
-        return _tokens_of_path(os.path.splitext(os.path.basename(path))[0]) in self.all
+        return _tokens_of_path(os.path.basename(path)) in self.all
 
 
 def texts_in(value: object) -> Iterator[str]:
@@ -122,11 +123,13 @@ def owners_of(paths: Collection[str], items: Sequence[Words], literals: Words) -
     # Where most items have no file of their own, the few matches are chance.
     if 2 * len(set().union(*owners.values())) <= len(items):
         return {}
-    return {path: found for path, found in owners.items() if not names[path].words <= literals.all}
+    shared = {path for path in owners if names[path].words <= literals.all or literals.has_stem_of(path)}
+    return {path: found for path, found in owners.items() if path not in shared}
 
 
 def _tokens_of_path(path: str) -> Word:
     # The working directory may have an argument in it by chance.
     with suppress(FileNotFoundError):
         path = path.removeprefix(os.getcwd() + os.sep) if os.path.isabs(path) else path  # noqa: PTH117
-    return tuple(number or letters for number, letters in _TOKEN.findall(path.casefold()))
+    stem = _SUFFIX.sub("", path).casefold()
+    return tuple(number or letters for number, letters in _TOKEN.findall(stem))

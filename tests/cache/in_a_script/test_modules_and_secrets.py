@@ -214,6 +214,34 @@ def test_a_default_that_is_spelled_out_makes_the_same_call(edited, other):
     assert edited(WITH_DEFAULTS, "f.bind('a', language='en')").calls == 1
 
 
+def test_by_arguments_a_call_that_passes_a_value_keeps_its_result_when_the_default_changes(edited):
+    """S29.2, S29.12."""
+    source = WITH_DEFAULTS.replace("cache=True", "cache='arguments'")
+    edited(source, "f.bind('a', 'en')")
+    source = source.replace("= 'en'", "= 'de'")
+
+    assert [edited(source, call)[:2] for call in ("f.bind('a', 'en')", "f.bind('a')")] == [
+        ("('en', 1)", 0),
+        ("('de', 1)", 1),
+    ]
+
+
+def test_the_result_for_an_earlier_default_is_not_that_of_the_new_one_spelled_out(edited):
+    """S29.2, S29.12."""
+    source = WITH_DEFAULTS.replace("cache=True", "cache='arguments'")
+    edited(source, "f.bind('a')")
+
+    assert edited(source.replace("= 'en'", "= 'de'"), "f.bind('a', 'de')").result == "('de', 1)"
+
+
+def test_an_undone_change_of_a_default_does_not_mix_up_two_calls(edited):
+    """S29.2, S29.8."""
+    edited(WITH_DEFAULTS, "f.bind('a')")
+    edited(WITH_DEFAULTS.replace("= 'en'", "= 'de'"), "f.bind('a', 'de')")
+
+    assert edited(WITH_DEFAULTS, "f.bind('a', 'de')").result == "('de', 1)"
+
+
 def test_a_value_that_python_calls_equal_to_the_default_makes_another_call(edited):
     """S29.2."""
     results = [edited(WITH_DEFAULTS, f"f.bind('a', size={size})").result for size in (1, 1.0, True)]

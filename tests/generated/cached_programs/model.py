@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.generated.cached_programs.pieces import FILES, UNCOMPARED, reached_from
+from tests.generated.cached_programs.pieces import FILES, IMPORT, UNCOMPARED, reached_from
 from tests.generated.cached_programs.programs import Function
 
 KEPT = 3
@@ -18,6 +18,15 @@ def outline_of(function):
     pieces = [one for one in reached_from(function) if one.kind not in (*FILES, UNCOMPARED)]
     own = {OWN_CODE: function.number, DEFAULT: function.default, VERSION: function.version or 1}
     return own | {one.name: one.number for one in pieces}
+
+
+def outline_of_root(program):
+    """A module that the root imports inside its code counts for the root only if no other function imports it too."""
+    shared = {
+        piece for function in program.functions for piece in reached_from(function) if piece.kind is IMPORT
+    }
+    names = {piece.name for piece in shared}
+    return {name: number for name, number in outline_of(program.root).items() if name not in names}
 
 
 def changes_since(outline, function):
@@ -64,7 +73,7 @@ class Call:
         self._global_files = {
             name: files[Path(*one.files())] for name, one in self._pieces.items() if one.kind in FILES
         }
-        self._inputs = {VERSION} if _gives_option(function, arguments) else {VERSION, DEFAULT}
+        self._inputs = {VERSION} if function.takes_option else {VERSION, DEFAULT}
         values = arguments[1]["all"] if isinstance(arguments[1], dict) else arguments
         self._own_files = {one: files.get(one) for one in values if isinstance(one, Path)}
 
@@ -151,12 +160,4 @@ class Cache:
         self._entries = defaultdict(list)
 
     def call(self, function, arguments, files):
-        is_default = function.takes_option and not _gives_option(function, arguments)
-        return Call(
-            function, arguments, files, self._entries[repr(arguments[:-1] if is_default else arguments)]
-        )
-
-
-def _gives_option(function, arguments):
-    """An argument that equals its default counts as left out."""
-    return function.takes_option and arguments[-1] != function.default
+        return Call(function, arguments, files, self._entries[repr(arguments)])

@@ -38,7 +38,7 @@ CODE = [
     Kind("@ = #", "@"),
     Kind("@ = {'a': [#]}", "@['a']"),
     Kind("@ = {'a', 'b', 'c#'}", "sorted(@)"),
-    Kind(
+    IMPORT := Kind(
         "def @():\n    import @_module\n    return @_module.get()",
         "@()",
         ("@_module.py", "def get():\n    return #\n"),

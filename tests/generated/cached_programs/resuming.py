@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 from tests.generated.cached_programs.differences import require
-from tests.generated.cached_programs.model import OWN_FILES, changes_since, outline_of
+from tests.generated.cached_programs.model import OWN_FILES, changes_since, outline_of_root
 from tests.generated.cached_programs.output import BEGINS_ANEW, IS_KEPT
 from tests.generated.cached_programs.pieces import NAMES_OF_FILES, reached_from
 from tests.generated.cached_programs.programs import FLAG, TWIN
@@ -38,7 +38,7 @@ class Resuming:
         self._unsafe = [
             name for name, one in self._done.items() if not (one.was_cached and functions[name].cache)
         ]
-        now = outline_of(story.program.root) if story.tasks else {}
+        now = outline_of_root(story.program) if story.tasks else {}
         self._root_edits = {name for name, number in now.items() if number != story.root_outline[name]}
         self._unset = {FLAG for name in self._left if functions[name].reads_flag}
         self._has_cached_calls = any(one.cache for one in functions.values())

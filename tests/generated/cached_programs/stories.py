@@ -19,7 +19,7 @@ from tests.generated.cached_programs.differences import DifferenceError, expect
 from tests.generated.cached_programs.edits import Editor, Folders
 from tests.generated.cached_programs.judging import Judge, is_refusal
 from tests.generated.cached_programs.launching import importing_from, launch, stored_tasks
-from tests.generated.cached_programs.model import Cache, outline_of
+from tests.generated.cached_programs.model import Cache, outline_of_root
 from tests.generated.cached_programs.output import Output
 from tests.generated.cached_programs.programs import SCRIPT, Program
 from tests.generated.cached_programs.resuming import Resuming
@@ -108,7 +108,7 @@ class Story:
         if not goes_on:
             self._forget_unfinished_calls()
             self._inputs, self._plan, self.done = self.folders.inputs(), None, {}
-            self.root_outline = outline_of(self.program.root)
+            self.root_outline = outline_of_root(self.program)
         if may_go_wrong:
             orders["fault"] = self._draw_fault(is_process=is_process)
         self.told.append(f"{'going on' if goes_on else 'run'}{' as a process' * is_process}: {orders}")
