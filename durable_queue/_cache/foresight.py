@@ -59,7 +59,7 @@ async def compare(
             found.without_entry.add(task.id)
         except Exception:  # noqa: BLE001 - the function does not take these arguments any more
             found.outdated[task.id] = Reason([names.OWN_CODE])
-    await lookups.read_entries(calls)
+    await lookups.read_entries(calls, functions)
     found.without_entry.update(call.task.id for call in calls if not _has_own_entry(call))
     calls = list(filter(_has_own_entry, calls))
     verdicts = await lookups.threads.run(lambda: list(map(_result_or_reason, calls)))
