@@ -21,7 +21,7 @@ from tests.helpers.waiting import until
 PATIENCE = 90
 """Seconds after which a wait has failed."""
 
-_UVICORN = "-m uvicorn web_fastapi:app --port {port} --no-access-log --timeout-keep-alive 600"
+_UVICORN = "-m uvicorn web_fastapi:app --port {port} --no-access-log --timeout-keep-alive 600 --ws none"
 _GUNICORN = (
     "-m gunicorn -c web_gunicorn.py --bind 127.0.0.1:{port} --workers {workers} "
     # Longer than PATIENCE, so that gunicorn does not hide a worker that hangs.
