@@ -16,7 +16,7 @@ from pathlib import Path
 from tests.generated.cached_programs.differences import require
 from tests.generated.cached_programs.model import OWN_FILES, changes_since, outline_of_root
 from tests.generated.cached_programs.output import BEGINS_ANEW, IS_KEPT
-from tests.generated.cached_programs.pieces import NAMES_OF_FILES, reached_from
+from tests.generated.cached_programs.pieces import IMPORT, NAMES_OF_FILES, reached_from
 from tests.generated.cached_programs.programs import FLAG, TWIN
 
 
@@ -73,6 +73,8 @@ class Resuming:
         edits = changes_since(done.outline, function)
         has_lost_file = isinstance(done.value.returned, Path) and done.value.returned not in self._files
         true = edits | ({OWN_FILES} if has_lost_file else set())
+        # S30.16: without an entry, a module that a child imports inside its code is not compared.
+        edits -= {one.name for one in reached_from(function) if one.kind is IMPORT}
         if not function.cache:
             return edits, true
         call = self._cache.call(function, done.arguments, self._files)

@@ -95,8 +95,9 @@ STORY = {
         None,
     ),
     "going-on": Act({"f.in": "f"}, {"join", "publish", *_both_stages("f")}, "A: A B C D E F"),
+    # The deleted file is made again with the same contents, so the call that reads it stays a hit.
     "changed": Act(
-        {"c.in": "cc", "f.out": None}, {"join", *UNCACHED, *_both_stages("cf")}, "A: A B CC D E F"
+        {"c.in": "cc", "f.out": None}, {"join", "shout f", *UNCACHED, *_both_stages("c")}, "A: A B CC D E F"
     ),
     "unchanged": Act({}, UNCACHED, "A: A B CC D E F"),
 }
