@@ -34,8 +34,9 @@ async def test_a_claimed_item_is_left_out_until_its_call_begins(new_shop, flaky,
     """S35.7: the call waits for the cache's answer about another item."""
     shop = new_shop(3, cache_by=lambda numbers: numbers, queue={"storage": flaky})
     ids = await shop.add([0, 1, 2])
-    # The worker looks for hits first, under today's names and the earlier ones. Then each attempt asks.
-    gate = flaky.gate("get_entries", nth=5)
+    # The worker looks for hits first, under today's names and the earlier ones. Then each attempt asks three
+    # times: by `cache_by`, by its arguments, and with its default spelled out.
+    gate = flaky.gate("get_entries", nth=6)
     await shop.queue.start()
     await gate.reached()
     assert await statuses(shop.queue, ids) == ["running"] * 3
