@@ -19,7 +19,6 @@ from typing import Any, NamedTuple
 from durable_queue._cache.calls import BY_VALUE, IdentifiedCall, identify
 from durable_queue._cache.entries import Result, results_in, text_of
 from durable_queue._cache.sentences import EARLIER_VERSIONS_COUNT, HAS_NEW_TASKS, PURGE_FORGETS_CALLS
-from durable_queue._core.engine import notices
 from durable_queue._core.engine.registry.registry import Registry
 from durable_queue._core.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
@@ -171,36 +170,12 @@ class ByValue:
             if task_type.cache_by is not None:
                 task_type.notices.warn(PURGE_FORGETS_CALLS)
 
-    async def with_entries(
-        self, tasks: Sequence[StoredTask], results_of: Callable[[StoredTask], Awaitable[Results]]
-    ) -> set[str]:
-        """Return the ids of the completed tasks among these that have `cache_by` and an entry.
-
-        A task whose entry cannot be looked for counts too, as after one of its parameters has been renamed.
-        So does one whose entry `forget` has emptied, because the user wants that call to be repeated.
-        """
-        calls, unknown = {}, set()
-        for task in tasks:
-            if (task_type := self._registry.types[task.type]).cache_by is None:
-                continue
-            try:
-                results = await results_of(task) if task.takes_outputs else None
-                with notices.muted():
-                    if call := identify(task, task_type, results):
-                        calls[task.id] = call
-            except PayloadError, TaskNotFoundError:
-                unknown.add(task.id)
-        entries = await self._entries(calls.values(), with_empty=True) if calls else {}
-        return unknown | {task_id for task_id, call in calls.items() if call.name in entries}
-
-    async def _entries(
-        self, calls: Collection[IdentifiedCall], *, with_empty: bool = False
-    ) -> dict[str, CacheEntry]:
+    async def _entries(self, calls: Collection[IdentifiedCall]) -> dict[str, CacheEntry]:
         """Return the entry that counts for each call, by the call's name. It may be that of an earlier version."""
 
         async def read(names: Iterable[str]) -> dict[str, CacheEntry]:
             stored = await self._storage.get_entries(UnderEveryKey(names))
-            return {name: entry for name, entry in stored.items() if with_empty or entry.text != EMPTY}
+            return {name: entry for name, entry in stored.items() if entry.text != EMPTY}
 
         types, found = self._registry.types, {}
         if len(calls) > 1:

@@ -70,11 +70,8 @@ class Lookups:
             self.functions.drop(state)
         return bool(outdated)
 
-    async def read_entries(
-        self, calls: Sequence[CachedCall], functions: CachedFunctions | None = None
-    ) -> None:
-        """Give each call the results of its entry. `functions` has made the calls, unless `self.functions` has."""
-        functions = functions or self.functions
+    async def read_entries(self, calls: Sequence[CachedCall]) -> None:
+        """Give each call the results of its entry."""
         wanted = {call.name for call in calls}
         if not self.folders.is_read and any(call.folder for call in calls):
             wanted.add(folders.ENTRY)
@@ -84,7 +81,7 @@ class Lookups:
         twins = {}
         for call in calls:
             self._give_results(call, entries.get(call.name), Twin(call.name, call.state))
-            if call.name not in entries and (found := functions.twins_of(call)):
+            if call.name not in entries and (found := self.functions.twins_of(call)):
                 twins[call] = found
         if twins:
             entries = await self.storage.get_entries(

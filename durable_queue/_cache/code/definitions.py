@@ -139,11 +139,7 @@ def annotations_of(owner: Any, modules: Collection[Mapping[str, Any]], scope: Sc
     except Exception:  # noqa: BLE001 - an annotation is any expression
         annotations = {}
     items = annotations.items() if is_a(annotations, dict) else ()
-    return tuple(
-        (name, annotation, named_in(annotation, modules, scope))
-        for name, annotation in items
-        if scope.with_results or name != "return"
-    )
+    return tuple((name, annotation, named_in(annotation, modules, scope)) for name, annotation in items)
 
 
 def _annotate_with_unloaded(owner: Any, scope: Scope) -> FunctionType | None:

@@ -124,7 +124,7 @@ class Parts(Walk):
         self._part = self._add(name, Kind.VARIABLE, Variable((), root))
         for default in defaults:
             self._add_variable(Kind.VARIABLE, default)
-        while self._waiting or self._find_more():
+        while self._waiting:
             self._take_apart(self._waiting.popleft())
         for variable in environment_passed_on(list(filter(self.scope.has_function, self.functions))):
             self._add_variable(Kind.VARIABLE, variable)
@@ -162,10 +162,6 @@ class Parts(Walk):
     @property
     def _is_collecting(self) -> bool:
         return not (self._is_done or self.is_sorting)
-
-    def _find_more(self) -> bool:
-        """Let a subclass add the parts that it has held back, and return whether there are any."""
-        return False
 
     def _take_apart(self, part: Part) -> None:
         self._part, value = part, part.variable.value

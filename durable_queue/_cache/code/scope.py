@@ -47,7 +47,6 @@ class Scope:
 
     Args:
         root: the function with its decorators, or the class.
-        with_results: whether the return annotations of functions count.
 
     Attributes:
         homes: the globals of the function's module and of the module of a method's instance, by the module's name.
@@ -63,8 +62,7 @@ class Scope:
 
     has_met_unloaded = follows_namespaces = loads_libraries = as_in_0_4_0 = False
 
-    def __init__(self, root: object, *, with_results: bool = True) -> None:
-        self.with_results = with_results
+    def __init__(self, root: object) -> None:
         self.homes: dict[str, Mapping[str, Any]] = {}
         self.layers: list[FunctionType] = []
         self.instance: object = None

@@ -1,0 +1,230 @@
+"""Compares the tasks of a start with the history of its run, before they may start.
+
+A task of a *watched* function is parked if a slot reaches it too early. The thread that has called `run` looks for the
+task's earlier call as soon as its arguments are known, and lets the task go once it is ready.
+
+A protected earlier call is *missing* until a task has taken it. While any call is missing, nothing with an effect
+runs. The root, the cached calls and the settled calls go on, and ask for further calls. Usually the last missing call
+soon turns up. Otherwise the queue comes to rest, and `go_on_or_refuse` decides.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+
+from durable_queue._core.errors import DecryptionError, PayloadError, TaskNotFoundError
+from durable_queue._core.model.tasks import StoredTask, TaskStatus
+from durable_queue._core.rules.dependencies import settle
+from durable_queue._core.rules.outputs import argument_results
+from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.transitions import unparked
+from durable_queue._core.storage.ordering import order_key
+from durable_queue._core.storage.values import StoredStep
+from durable_queue._core.util.json_text import JsonText
+from durable_queue._script import marks, messages
+from durable_queue._script.history.collecting import is_protected
+from durable_queue._script.history.identity import Asked, Unclaimed, shape_of
+from durable_queue._script.history.resuming import resume
+from durable_queue._script.history.stored import EarlierCall, History, Role
+from durable_queue._script.internals import Internals
+from durable_queue._script.stored_run import StoredRun
+
+
+class CatchUp:
+    """The comparison of one start. It watches the queue from its construction on."""
+
+    def __init__(self, history: History, internals: Internals) -> None:
+        self._history, self._internals = history, internals
+        self._functions = StoredRun((), internals.registry)
+        self._unclaimed = Unclaimed(history.calls, internals.registry)
+        self._numbers = {call: number for number, call in enumerate(history.calls)}
+        self._missing = Counter(Role.of(call.task) for call in history.calls if self._must_be_asked_for(call))
+        self._known_functions = {call.task.type for call in history.calls} | history.shapes.keys()
+        self._gone = [role for role in self._missing if role.function not in internals.registry.types]
+        self._has_recognised = self._may_go_on = self._is_due = False
+        # What is known of the tasks of this start, by id.
+        self._shapes: dict[str, str] = {}
+        self._calls: dict[str, EarlierCall | None] = {}
+        self._changed: set[str] = set()
+        self._ready: dict[str, StoredTask] = {}
+        self._let_go: set[str] = set()
+        self._asked: defaultdict[str, set[str]] = defaultdict(set)
+        self._watched = self._ever_watched = self._functions_to_watch()
+        internals.park(self._is_early, self._watched)
+
+    def _must_be_asked_for(self, call: EarlierCall) -> bool:
+        return is_protected(call, self._functions) and not call.is_accepted
+
+    def _functions_to_watch(self) -> set[str]:
+        found = {call.task.type for call in self._unclaimed.calls}
+        if self._missing:
+            types = self._internals.registry.types.items()
+            # A renamed function may have become cached as well.
+            found.update(name for name, one in types if not one.cache or one.cache_by or self._gone)
+        return found - {marks.LIST}
+
+    def _is_early(self, task: StoredTask) -> bool:
+        return task.type in self._watched and task.id not in self._let_go
+
+    def is_undecided(self, task: StoredTask) -> bool:
+        """Whether a task may yet turn out to be an earlier call."""
+        return self._is_early(task) and task.id not in self._calls
+
+    def observe(self, tx: Transaction) -> None:
+        """Take note of the tasks that a transaction is about to store."""
+        for task_id, task, event, _ in tx.journal:
+            if task is None:
+                continue
+            if event == "enqueued" and task.type != marks.LIST:
+                self._shapes[task_id] = shape_of(task, self._shapes)
+                self._asked[task.type].add(self._shapes[task_id])
+                self._has_recognised |= self._was_stored(task)
+            is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
+            if is_unstarted and task.type in self._ever_watched and task_id not in self._let_go:
+                self._changed.add(task_id)
+
+    def _was_stored(self, task: StoredTask) -> bool:
+        return self._shapes.get(task.id) in self._history.shapes.get(task.type, ())
+
+    # Letting tasks go
+
+    def advance(self) -> bool:
+        """Let go of each ready task that need not wait, and return whether there was one."""
+        has_advanced = False
+        while self._changed or self._is_due:
+            # It stays due if the storage fails.
+            self._is_due = True
+            self._internals.between_writes(self._identify)
+            if tasks := list(filter(self._may_go, self._ready.values())):
+                self._internals.between_writes(partial(self._copy_steps, tasks))
+                self._internals.write(partial(self._release, tasks), partial(self._note_released, tasks))
+                has_advanced = True
+            self._is_due = False
+            if not any(self._calls[task.id] for task in tasks):
+                # Only a resumed call asks for further calls at once. The caller has to show the progress meanwhile.
+                break
+        return has_advanced
+
+    async def _identify(self) -> None:
+        """Read the changed tasks, and look for the earlier call of each one whose arguments are known."""
+        reader = Transaction(self._internals.storage, self._internals.clock.now())
+        tasks = sorted((await reader.get_many(self._changed - self._let_go)).values(), key=order_key)
+        ready = {task.id: task for task in tasks if task.status is TaskStatus.PENDING}
+        new = [
+            one for one in tasks if one.id not in self._calls and (one.id in ready or not one.takes_outputs)
+        ]
+        functions, asked = {call.task.type for call in self._unclaimed.calls}, list[Asked]()
+        for task in (one for one in new if one.type in functions):
+            # The attempt of the task reports these errors.
+            with suppress(DecryptionError, PayloadError, TaskNotFoundError):
+                asked.append((task, await argument_results(reader, task) if task.takes_outputs else {}))
+        found = self._unclaimed.claim(asked)
+        self._calls |= {task.id: found.get(task.id) for task in new}
+        self._missing -= Counter(
+            Role.of(call.task) for call in found.values() if self._must_be_asked_for(call)
+        )
+        self._has_recognised |= bool(found)
+        self._ready |= ready
+        self._changed.clear()
+
+    def _may_go(self, task: StoredTask) -> bool:
+        if self._rival_of(task):
+            return False
+        call = self._calls[task.id]
+        has_effect = self._functions.may_have_effect(task) and not marks.is_root(task)
+        return self._may_go_on or not (self._missing and has_effect) or (call is not None and call.is_settled)
+
+    def _rival_of(self, task: StoredTask) -> Role | None:
+        """Return the missing calls that a new task may repeat: those of its function, also under an old name."""
+        if not self._missing or self._calls[task.id] or self._was_stored(task):
+            return None
+        if (role := Role.of(task)) in self._missing:
+            return role
+        is_unknown = task.type not in self._known_functions
+        return next((gone for gone in self._gone if is_unknown and gone.is_root == role.is_root), None)
+
+    async def _copy_steps(self, tasks: Sequence[StoredTask]) -> None:
+        steps = [
+            StoredStep(task.id, task.created_at, name, JsonText(text))
+            for task in tasks
+            if (call := self._calls[task.id])
+            for name, text in call.steps.items()
+            if text is not None
+        ]
+        if steps:
+            await self._internals.storage.save_steps(steps)
+
+    async def _release(self, tasks: Sequence[StoredTask], tx: Transaction) -> None:
+        ended = []
+        for stored in (await tx.get_many([task.id for task in tasks])).values():
+            task = unparked(stored)
+            if (call := self._calls[task.id]) and task.status is TaskStatus.PENDING:
+                task = await resume(
+                    tx,
+                    task,
+                    call,
+                    number=self._numbers[call],
+                    keeps_failure=self._functions.needs_manual_retry(call.task),
+                    new_id=self._internals.new_id,
+                )
+                ended += [task] if task.status.is_terminal else []
+            elif task is not stored:
+                tx.put(task)
+        await settle(tx, ended)
+
+    def _note_released(self, tasks: Sequence[StoredTask]) -> None:
+        for task in tasks:
+            del self._ready[task.id]
+            self._let_go.add(task.id)
+        if not (self._missing or self._ready or self._changed - self._let_go):
+            self._watched = self._functions_to_watch()
+        self._internals.wake_to_claim()
+
+    # The verdict
+
+    def go_on_or_refuse(self, would_return: Callable[[], bool]) -> bool:
+        """Let the waiting tasks go once the queue has come to rest, and return whether there were any.
+
+        Args:
+            would_return: tells whether the run has its result.
+
+        Raises:
+            QueueStateError: a task may repeat a missing call, or the run seems to be another one.
+        """
+        if self.advance():
+            return True
+        self.check_new_calls()
+        if self._missing and not self._has_recognised and (self._ready or would_return()):
+            raise messages.other_run(self._missing.total(), [role.function for role in self._missing])
+        if self._ready:
+            self._may_go_on = self._is_due = True
+        return self.advance()
+
+    def check_new_calls(self) -> None:
+        """Raise QueueStateError if a ready task may repeat a missing call."""
+        rivals = Counter(
+            (task.type, rival) for task in self._ready.values() if (rival := self._rival_of(task))
+        )
+        for (function, rival), new in rivals.items():
+            raise messages.calls_have_changed(rival.function, self._missing[rival], function, new)
+
+    # What to say at the end
+
+    def dropped(self) -> Iterator[tuple[str, int]]:
+        """Yield by function how many more unfinished calls this start has left out than it has added."""
+        for function, known in self._history.shapes.items():
+            asked = self._asked[function]
+            left_out = sum(is_unfinished and shape not in asked for shape, is_unfinished in known.items())
+            if (number := left_out - len(asked - known.keys())) > 0:
+                yield function, number
+
+    def resumed_parents(self) -> list[str]:
+        """Return the functions whose stored calls this start has taken in place of calling them."""
+        return sorted(
+            {call.task.type for call in self._calls.values() if call and call.has_finished and call.made}
+        )
+
+    def unasked_begun(self) -> list[StoredTask]:
+        """Return the earlier calls that have begun and not finished, and that no task has taken."""
+        return [call.task for call in self._unclaimed.calls if not call.has_finished]

@@ -1,0 +1,235 @@
+"""Adds the tasks of the last start to the history of its run."""
+
+from collections.abc import Iterable, Iterator
+
+from durable_queue._cache.by_value import add_entry
+from durable_queue._cache.calls import identify
+from durable_queue._core.engine import notices
+from durable_queue._core.model.retry import RetryPolicy
+from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key
+from durable_queue._core.model.templates import Results, output_ids
+from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.rules.transitions import changed, unparked, was_claimed
+from durable_queue._core.storage.ordering import dependencies_first
+from durable_queue._script.history.identity import shape_of
+from durable_queue._script.history.resuming import as_new
+from durable_queue._script.history.stored import EarlierCall, History
+from durable_queue._script.marks import LIST
+from durable_queue._script.record import Record, own_entry_in, policies_of, steps_of
+from durable_queue._script.stored_run import StoredRun, has_finished, has_own_failure
+
+
+def is_protected(call: EarlierCall, run: StoredRun) -> bool:
+    """Whether a call has had an effect, or may have had one that must not happen twice."""
+    return call.has_finished or bool(call.steps) or run.needs_manual_retry(call.task)
+
+
+class Collector:
+    """The tasks of the last start of an unfinished run.
+
+    Args:
+        run: has them, and reads them with the functions as they are declared now.
+        record: says how the functions were declared then.
+    """
+
+    def __init__(self, run: StoredRun, record: Record) -> None:
+        self._run, self._record = run, record
+        self._own = {task.id: own_entry_in(task) for task in run.tasks.values()}
+        self._spawned = {id_: own["spawned"] for id_, own in self._own.items() if "spawned" in own}
+        self._keeps_all = False
+        if record.is_of_0_9_0 and run.root and (run.spawned or run.root.status is TaskStatus.COMPLETED):
+            # That release has stored neither who has spawned a task, nor the steps of a root that has completed.
+            # So no finished function can be called anew, and the first of them stands for all that have spawned.
+            self._keeps_all = True
+            begun = [task for task in run.tasks.values() if was_claimed(task) and task.type != LIST]
+            self._spawned[next(filter(has_finished, begun), begun[0] if begun else run.root).id] = run.spawned
+
+    @property
+    def has_lost_tasks(self) -> bool:
+        """Whether somebody has deleted tasks that may have had an effect."""
+        run, uncached = self._run, self._record.uncached
+        if run.root is None:
+            return any(task.status is not TaskStatus.COMPLETED for task in run.tops)
+        made = (
+            id_ for task in run.tasks.values() for id_ in (*task.output_ids, *self._spawned.get(task.id, ()))
+        )
+        may_have_effects = uncached is None or bool(uncached - {run.root.type, LIST})
+        return may_have_effects and not all(id_ in run.tasks for id_ in made)
+
+    async def add_to(self, history: History, tx: Transaction) -> History:
+        """Return the history with these tasks. The transaction gets the entries of `cache_by` that the cache lacks."""
+        run, calls = self._run, list[EarlierCall]()
+        resumed = {id_: history.calls[own["call"]] for id_, own in self._own.items() if "call" in own}
+        held_failures = self._held_failures(resumed)
+        for task in filter(was_claimed, run.tasks.values()):
+            is_settled = task.id in held_failures or self._is_settled(task, resumed.get(task.id))
+            if task.type != LIST and (call := await self._call_of(task, tx, is_settled=is_settled)):
+                calls.append(call)
+        replaced, settled = set(resumed.values()), {call.task.id for call in calls if call.has_finished}
+        unasked = [call for call in history.calls if call not in replaced]
+        calls = [
+            call for call in (*unasked, *self._kept_keys(tx), *calls) if not self._leave_to_cache(call, tx)
+        ]
+        self._renew_policies(calls)
+        # While a protected call was missing, the start may have been refused. Its new calls must then stay new.
+        has_passed = not any(is_protected(call, run) and not call.is_accepted for call in unasked)
+        functions = {call.task.type for call in calls}
+        return History(calls, self._shapes(history, functions, settled, has_passed=has_passed))
+
+    # Which tasks become earlier calls
+
+    def _is_settled(self, task: StoredTask, resumed: EarlierCall | None) -> bool:
+        """Whether the function of a task has returned, and is not safe to call again."""
+        run = self._run
+        if not has_finished(task):
+            return False
+        if self._keeps_all or (resumed is not None and resumed.has_finished):
+            return True
+        has_made_calls = task.children is not None or task.id in self._spawned
+        if run.must_not_run_twice(task) and (has_made_calls or task is run.root):
+            return True
+        if task is run.root:
+            return False
+        if not run.is_cached(task) or self._record.uncached is None or task.type in self._record.uncached:
+            return True
+        # These calls of a function with `cache_by` leave no entry.
+        return run.has_cache_by(task) and (
+            has_made_calls or self._entry_name(task, run.results_for(task)) == ""
+        )
+
+    def _held_failures(self, resumed: dict[str, EarlierCall]) -> set[str]:
+        """Return the ids of the failed tasks whose retry would come too late.
+
+        A settled call has taken the default for such a task, or has come after it in the order of a group.
+        """
+        tasks = self._run.tasks
+        below = [
+            id_
+            for one in tasks.values()
+            if self._is_settled(one, resumed.get(one.id))
+            for id_ in _inputs(one)
+        ]
+        found = set(below)
+        for task in filter(None, map(tasks.get, below)):
+            below += task.output_ids - found
+            found |= task.output_ids
+        passed_groups = set[str | None]()
+        for task in reversed(tasks.values()):
+            if task.in_order and task.status is TaskStatus.COMPLETED:
+                passed_groups.add(task.group)
+            elif task.in_order and task.group in passed_groups:
+                found.add(task.id)
+        found.update(id_ for id_, call in resumed.items() if call.is_settled and not call.has_finished)
+        return {
+            id_ for id_ in found if id_ in tasks and has_own_failure(tasks[id_]) and not tasks[id_].children
+        }
+
+    async def _call_of(self, task: StoredTask, tx: Transaction, *, is_settled: bool) -> EarlierCall | None:
+        """Return what a task that has begun leaves to later starts; None if that is nothing."""
+        run, steps = self._run, self._own[task.id].get("steps", {})
+        if not is_settled and task.status is not TaskStatus.COMPLETED:
+            steps = await steps_of(task, tx)
+        is_open_effect = not has_finished(task) and task is not run.root and run.may_have_effect(task)
+        is_needed = is_settled or steps or is_open_effect or run.needs_manual_retry(task)
+        if not is_needed or (inputs := run.results_for(task)) is None:
+            return None
+        # A function that has returned and is called anew makes its calls again.
+        keeps_made = is_settled or not has_finished(task)
+        spawned = self._spawned.get(task.id, []) if keeps_made else []
+        children = task.children.ids if task.children and keeps_made else ()
+        return EarlierCall(
+            task=self._as_asked(unparked(task)),
+            key=effect_key(task),
+            inputs=inputs,
+            is_settled=is_settled,
+            steps={} if is_settled else steps,
+            made=[as_new(self._as_asked(one)) for one in self._with_inputs([*spawned, *children])],
+            spawned=spawned,
+            is_of_0_9_0=self._record.is_of_0_9_0,
+        )
+
+    def _with_inputs(self, ids: list[str]) -> list[StoredTask]:
+        """Return some tasks, and those whose outputs they take as arguments at any depth. The oldest come first."""
+        tasks, found = self._run.tasks, set(ids)
+        for task in filter(None, map(tasks.get, ids)):
+            ids += _inputs(task) - found
+            found |= _inputs(task)
+        return sorted(filter(None, map(tasks.get, found)), key=lambda task: task.sequence)
+
+    def _as_asked(self, task: StoredTask) -> StoredTask:
+        """Return a task without the idempotency key that it has got from an earlier call."""
+        is_kept = self._own[task.id].get("has_kept_key") or task.idempotency_key in self._record.kept_keys
+        return changed(task, idempotency_key=None) if is_kept else task
+
+    def _kept_keys(self, tx: Transaction) -> Iterator[EarlierCall]:
+        """Yield the keys that a release up to 0.9.0 has kept for calls which it has not started again."""
+        taken = {task.idempotency_key for task in self._run.tasks.values()}
+        for key, (function, fingerprint) in self._record.kept_keys.items():
+            if key not in taken:
+                task = StoredTask(id=key, type=function, created_at=tx.now, started_at=tx.now)
+                yield EarlierCall(task=task, key=key, fingerprint=fingerprint)
+
+    # What the program declares now
+
+    def _leave_to_cache(self, call: EarlierCall, tx: Transaction) -> bool:
+        """Give a completed call its entry if its function has got `cache_by` since, and return whether it has one."""
+        task = call.task
+        if task.status is not TaskStatus.COMPLETED or call.made or not self._run.has_cache_by(task):
+            return False
+        if name := self._entry_name(task, call.inputs):
+            # Calls of different starts may have had one id.
+            add_entry(tx, name, changed(task, id=name))
+        return bool(name)
+
+    def _entry_name(self, task: StoredTask, results: Results | None) -> str | None:
+        """Return the name that `cache_by` gives a call. It is empty for the value None, and None after an error."""
+        try:
+            with notices.muted():
+                call = identify(
+                    task, self._run.registry.types[task.type], results if task.takes_outputs else None
+                )
+        except Exception:  # noqa: BLE001 - after an edit, the hooks of the application can raise anything
+            return None
+        return call.name if call else ""
+
+    def _renew_policies(self, calls: Iterable[EarlierCall]) -> None:
+        """Give the stored children the retries that their functions declare now, unless they had their own."""
+        then, now, default = self._record.policies, policies_of(self._run.registry), RetryPolicy.none()
+        for call in calls:
+            call.made = [
+                changed(task, retry_policy=now.get(task.type, default))
+                if task.retry_policy == then.get(task.type, default)
+                else task
+                for task in call.made
+            ]
+
+    def _shapes(
+        self, history: History, functions: set[str], settled: set[str], *, has_passed: bool
+    ) -> dict[str, dict[str, bool]]:
+        """Return `History.shapes`, given the functions of the earlier calls and the ids of the settled tasks."""
+        run, found = self._run, {function: dict(known) for function, known in history.shapes.items()}
+        tasks = [
+            task
+            for task in run.tasks.values()
+            if task is not run.root and (task.type in functions or run.may_have_effect(task))
+        ]
+        shapes: dict[str, str] = {}
+        needed = {
+            task.id: list(_inputs(task) & run.tasks.keys()) for task in self._with_inputs([one.id for one in tasks])
+        }
+        for id_ in dependencies_first(needed):
+            shapes[id_] = shape_of(self._as_asked(run.tasks[id_]), shapes)
+        # Of equal calls, one that is unfinished comes last and counts.
+        for task in sorted(tasks, key=lambda task: not has_finished(task)):
+            known, shape = found.setdefault(task.type, {}), shapes[task.id]
+            if task.id in settled:
+                # If its inputs give other values next time, that is a new call.
+                known.pop(shape, None)
+            elif has_passed or was_claimed(task):
+                known[shape] = not has_finished(task)
+        return {function: known for function, known in found.items() if known}
+
+
+def _inputs(task: StoredTask) -> set[str]:
+    """Return the ids of the tasks whose outputs are among the arguments of a task."""
+    return output_ids(task.payload_text) if task.depends_on else set()

@@ -1,0 +1,129 @@
+"""Which calls of two starts are the same call.
+
+A *fingerprint* stands for the values of the arguments, so it is known only once the inputs of a call have ended. A
+*shape* stands for the call as the program has written it, with the calls of its inputs in place of their results.
+"""
+
+import json
+from collections import defaultdict, deque
+from collections.abc import Iterable, Mapping, Sequence
+from hashlib import blake2b
+from typing import Any, NamedTuple
+
+from durable_queue._core.engine.registry.registry import Registry
+from durable_queue._core.functions.enqueue_options import OWN_METADATA
+from durable_queue._core.model.earlier_values import earlier_form
+from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.model.templates import Results, filled, split_off_ids
+from durable_queue._core.util import json_text
+from durable_queue._script.history.stored import EarlierCall, Role
+from durable_queue._script.marks import ENTRY
+
+type Asked = tuple[StoredTask, Results]
+"""A new task, and the results among its arguments."""
+
+
+def shape_of(task: StoredTask, shapes: Mapping[str, str]) -> str:
+    """Return the shape of a task, given those of its inputs by id."""
+    text, ids = split_off_ids(task.payload_text) if task.takes_outputs else (task.payload_text, [])
+    return _digest([task.type, text, list(map(shapes.get, ids)), _keys_of(task)])
+
+
+class _Form(NamedTuple):
+    """How a fingerprint is taken.
+
+    Attributes:
+        names: the parameters that count by name. The others have been renamed, so only their values count.
+        is_of_0_9_0: whether the values have the form of that release, without classes and time zones.
+    """
+
+    names: tuple[str, ...]
+    is_of_0_9_0: bool
+
+
+class Unclaimed:
+    """The earlier calls that no task of this start has taken. Each goes to one task, the settled ones first."""
+
+    def __init__(self, calls: Iterable[EarlierCall], registry: Registry) -> None:
+        self.calls = dict.fromkeys(sorted(calls, key=lambda call: not call.has_finished))
+        self._forms: defaultdict[Role, set[_Form]] = defaultdict(set)
+        self._index: defaultdict[tuple[object, ...], deque[EarlierCall]] = defaultdict(deque)
+        for call in self.calls:
+            role, (form, fingerprint) = Role.of(call.task), _identify(call, registry)
+            self._forms[role].add(form)
+            self._index[role, form, fingerprint, _labels_of(call.task)].append(call)
+            self._index[role, form, fingerprint, None].append(call)
+
+    def claim(self, asked: Sequence[Asked]) -> dict[str, EarlierCall]:
+        """Return the earlier calls of some tasks by id."""
+        found: dict[str, EarlierCall] = {}
+        keys = [(task, self._keys_for(task, results)) for task, results in asked]
+        # Equal calls may differ in their names or metadata, and the program may have put them in another order.
+        for has_labels in True, False:
+            for task, own_keys in keys:
+                labels = _labels_of(task) if has_labels and own_keys else None
+                for key in own_keys:
+                    if task.id not in found and (call := self._take((*key, labels))):
+                        found[task.id] = call
+        return found
+
+    def _keys_for(self, task: StoredTask, results: Results) -> list[tuple[object, ...]]:
+        role, keys = Role.of(task), list[tuple[object, ...]]()
+        # The most names first, so that a call which is equal in all its names takes its own earlier call.
+        for form in sorted(self._forms.get(role, ()), key=lambda form: (-len(form.names), form)):
+            values = _values_of(task, results, is_of_0_9_0=form.is_of_0_9_0)
+            if values.keys() >= set(form.names):
+                key = role, form, _fingerprint(task, values, form)
+                keys += [key] if (*key, None) in self._index else []
+        return keys
+
+    def _take(self, key: tuple[object, ...]) -> EarlierCall | None:
+        equal = self._index.get(key, deque())
+        while equal:
+            if (call := equal.popleft()) in self.calls:
+                del self.calls[call]
+                return call
+        return None
+
+
+def _identify(call: EarlierCall, registry: Registry) -> tuple[_Form, str]:
+    if call.fingerprint is not None:
+        digest, *names = call.fingerprint.split()
+        return _Form(tuple(names), is_of_0_9_0=True), digest
+    values = _values_of(call.task, call.inputs, is_of_0_9_0=call.is_of_0_9_0)
+    function = registry.types.get(call.task.type)
+    parameters = function.signature.parameters if function and function.signature else values
+    form = _Form(tuple(sorted(values.keys() & parameters.keys())), call.is_of_0_9_0)
+    return form, _fingerprint(call.task, values, form)
+
+
+def _values_of(task: StoredTask, results: Results, *, is_of_0_9_0: bool) -> dict[str, Any]:
+    """Return the stored arguments by name, which are the same for a value and for an output that gives it."""
+    stored = task.payload_text, task.payload_facts
+    text, facts = earlier_form(*stored) if is_of_0_9_0 else stored
+    if task.takes_outputs:
+        return filled(text or "", facts, results)[0]
+    values: dict[str, Any] = json_text.decode(text or "")
+    return values
+
+
+def _fingerprint(task: StoredTask, values: dict[str, Any], form: _Form) -> str:
+    named = [values[name] for name in form.names]
+    renamed = [value for name, value in values.items() if name not in form.names]
+    if form.is_of_0_9_0:
+        return _digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
+    return _digest([json_text.unlimited_text([named, renamed], sort_keys=True), _keys_of(task)])
+
+
+def _keys_of(task: StoredTask) -> tuple[str | None, ...]:
+    """Return the keys by which the program tells calls with equal arguments apart."""
+    return task.key, task.deduplication_key, task.idempotency_key
+
+
+def _labels_of(task: StoredTask) -> tuple[object, ...]:
+    metadata = sorted(item for item in task.metadata.items() if item[0] not in (ENTRY, OWN_METADATA))
+    return task.name, task.group, *_keys_of(task), *metadata
+
+
+def _digest(value: object) -> str:
+    return blake2b(json.dumps(value, sort_keys=True).encode(), digest_size=12).hexdigest()
