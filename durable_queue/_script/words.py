@@ -35,7 +35,9 @@ def _words_of(function: TaskType) -> set[str]:
             words |= own
             values = [variable.value for variable in variables_of(one, scope)]
             # An attribute may be a method of any object at hand.
-            owners: set[Any] = {value if is_a(value, type) else type(value) for value in (*values, scope.instance)}
+            owners: set[Any] = {
+                value if is_a(value, type) else type(value) for value in (*values, scope.instance)
+            }
             for value in (*values, *(inherited(owner, word) for owner in owners for word in own)):
                 helper = value.__func__ if is_a(value, (MethodType, staticmethod, classmethod)) else value
                 if (

@@ -194,20 +194,20 @@ class CatchUp:
         """
         if self.advance():
             return True
-        self.check_new_calls()
-        if self._missing and not self._has_recognised and (self._ready or would_return()):
-            raise messages.other_run(self._missing.total(), [role.function for role in self._missing])
+        self.check(would_return)
         if self._ready:
             self._may_go_on = self._is_due = True
         return self.advance()
 
-    def check_new_calls(self) -> None:
-        """Raise QueueStateError if a ready task may repeat a missing call."""
+    def check(self, would_return: Callable[[], bool]) -> None:
+        """Raise what `go_on_or_refuse` raises."""
         rivals = Counter(
             (task.type, rival) for task in self._ready.values() if (rival := self._rival_of(task))
         )
         for (function, rival), new in rivals.items():
             raise messages.calls_have_changed(rival.function, self._missing[rival], function, new)
+        if self._missing and not self._has_recognised and (self._ready or would_return()):
+            raise messages.other_run(self._missing.total(), [role.function for role in self._missing])
 
     # What to say at the end
 

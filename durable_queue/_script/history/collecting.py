@@ -1,21 +1,24 @@
 """Adds the tasks of the last start to the history of its run."""
 
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from durable_queue._cache.by_value import add_entry
 from durable_queue._cache.calls import identify
 from durable_queue._core.engine import notices
 from durable_queue._core.model.retry import RetryPolicy
 from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key
-from durable_queue._core.model.templates import Results, output_ids
+from durable_queue._core.model.templates import output_ids
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed, unparked, was_claimed
+from durable_queue._core.storage.capabilities import CacheEntry
 from durable_queue._core.storage.ordering import dependencies_first
+from durable_queue._core.util.json_text import JsonText
 from durable_queue._script.history.identity import shape_of
 from durable_queue._script.history.resuming import as_new
 from durable_queue._script.history.stored import EarlierCall, History
 from durable_queue._script.marks import LIST
-from durable_queue._script.record import Record, own_entry_in, policies_of, steps_of
+from durable_queue._script.record import Record, own_entry_in, policies_of, steps_of, without_own_entry
 from durable_queue._script.stored_run import StoredRun, has_finished, has_own_failure
 
 
@@ -58,18 +61,12 @@ class Collector:
 
     async def add_to(self, history: History, tx: Transaction) -> History:
         """Return the history with these tasks. The transaction gets the entries of `cache_by` that the cache lacks."""
-        run, calls = self._run, list[EarlierCall]()
+        run = self._run
         resumed = {id_: history.calls[own["call"]] for id_, own in self._own.items() if "call" in own}
-        held_failures = self._held_failures(resumed)
-        for task in filter(was_claimed, run.tasks.values()):
-            is_settled = task.id in held_failures or self._is_settled(task, resumed.get(task.id))
-            if task.type != LIST and (call := await self._call_of(task, tx, is_settled=is_settled)):
-                calls.append(call)
+        calls = await self._calls(resumed, tx)
         replaced, settled = set(resumed.values()), {call.task.id for call in calls if call.has_finished}
         unasked = [call for call in history.calls if call not in replaced]
-        calls = [
-            call for call in (*unasked, *self._kept_keys(tx), *calls) if not self._leave_to_cache(call, tx)
-        ]
+        calls = self._leave_to_cache([*unasked, *self._kept_keys(tx), *calls], tx)
         self._renew_policies(calls)
         # While a protected call was missing, the start may have been refused. Its new calls must then stay new.
         has_passed = not any(is_protected(call, run) and not call.is_accepted for call in unasked)
@@ -77,6 +74,21 @@ class Collector:
         return History(calls, self._shapes(history, functions, settled, has_passed=has_passed))
 
     # Which tasks become earlier calls
+
+    async def _calls(self, resumed: dict[str, EarlierCall], tx: Transaction) -> list[EarlierCall]:
+        held_failures, calls = self._held_failures(resumed), []
+        # The tasks below a parent that gives only its result are not asked for again.
+        closed = set[str | None]()
+        for task in self._run.tasks.values():
+            if task.type == LIST or not was_claimed(task):
+                continue
+            is_settled = task.id in held_failures or self._is_settled(task, resumed.get(task.id))
+            if call := await self._call_of(task, tx, is_settled=is_settled):
+                call.is_accepted = task.parent_id in closed
+                calls.append(call)
+            if task.parent_id in closed or (call and is_settled and task.children and not call.task.children):
+                closed.add(task.id)
+        return calls
 
     def _is_settled(self, task: StoredTask, resumed: EarlierCall | None) -> bool:
         """Whether the function of a task has returned, and is not safe to call again."""
@@ -92,10 +104,7 @@ class Collector:
             return False
         if not run.is_cached(task) or self._record.uncached is None or task.type in self._record.uncached:
             return True
-        # These calls of a function with `cache_by` leave no entry.
-        return run.has_cache_by(task) and (
-            has_made_calls or self._entry_name(task, run.results_for(task)) == ""
-        )
+        return run.has_cache_by(task) and (has_made_calls or "has_no_entry" in self._own[task.id])
 
     def _held_failures(self, resumed: dict[str, EarlierCall]) -> set[str]:
         """Return the ids of the failed tasks whose retry would come too late.
@@ -136,9 +145,10 @@ class Collector:
         # A function that has returned and is called anew makes its calls again.
         keeps_made = is_settled or not has_finished(task)
         spawned = self._spawned.get(task.id, []) if keeps_made else []
-        children = task.children.ids if task.children and keeps_made else ()
+        earlier = self._as_it_returned(self._as_asked(unparked(task)))
+        children = earlier.children.ids if earlier.children and keeps_made else ()
         return EarlierCall(
-            task=self._as_asked(unparked(task)),
+            task=without_own_entry(earlier),
             key=effect_key(task),
             inputs=inputs,
             is_settled=is_settled,
@@ -147,6 +157,16 @@ class Collector:
             spawned=spawned,
             is_of_0_9_0=self._record.is_of_0_9_0,
         )
+
+    def _as_it_returned(self, task: StoredTask) -> StoredTask:
+        """Return a completed parent with its template, so that its cached children can be judged again."""
+        if task.children is None or task.status is not TaskStatus.COMPLETED:
+            return task
+        if "template" not in self._own[task.id]:
+            # An earlier release has stored it, or its function was cached. So it can give only its result.
+            return changed(task, children=None)
+        text, facts = self._own[task.id]["template"]
+        return changed(task, status=TaskStatus.WAITING, result_text=JsonText(text), result_facts=facts)
 
     def _with_inputs(self, ids: list[str]) -> list[StoredTask]:
         """Return some tasks, and those whose outputs they take as arguments at any depth. The oldest come first."""
@@ -171,26 +191,26 @@ class Collector:
 
     # What the program declares now
 
-    def _leave_to_cache(self, call: EarlierCall, tx: Transaction) -> bool:
-        """Give a completed call its entry if its function has got `cache_by` since, and return whether it has one."""
-        task = call.task
-        if task.status is not TaskStatus.COMPLETED or call.made or not self._run.has_cache_by(task):
-            return False
-        if name := self._entry_name(task, call.inputs):
-            # Calls of different starts may have had one id.
-            add_entry(tx, name, changed(task, id=name))
-        return bool(name)
+    def _leave_to_cache(self, calls: Iterable[EarlierCall], tx: Transaction) -> list[EarlierCall]:
+        """Give the completed calls their entries if their function has got `cache_by` since, and return the others."""
+        others, entries = [], list[CacheEntry]()
+        for call in calls:
+            if name := self._entry_name(call):
+                add_entry(tx, name, call.task)
+                entries += tx.entries.pop(call.task.id)
+            else:
+                others.append(call)
+        tx.empty_entries(entries)
+        return others
 
-    def _entry_name(self, task: StoredTask, results: Results | None) -> str | None:
-        """Return the name that `cache_by` gives a call. It is empty for the value None, and None after an error."""
-        try:
-            with notices.muted():
-                call = identify(
-                    task, self._run.registry.types[task.type], results if task.takes_outputs else None
-                )
-        except Exception:  # noqa: BLE001 - after an edit, the hooks of the application can raise anything
-            return None
-        return call.name if call else ""
+    def _entry_name(self, call: EarlierCall) -> str | None:
+        task, types = call.task, self._run.registry.types
+        if task.status is TaskStatus.COMPLETED and not call.made and self._run.has_cache_by(task):
+            # After an edit, the hooks of the application can raise anything.
+            with suppress(Exception), notices.muted():
+                found = identify(task, types[task.type], call.inputs if task.takes_outputs else None)
+                return found and found.name
+        return None
 
     def _renew_policies(self, calls: Iterable[EarlierCall]) -> None:
         """Give the stored children the retries that their functions declare now, unless they had their own."""
@@ -215,7 +235,8 @@ class Collector:
         ]
         shapes: dict[str, str] = {}
         needed = {
-            task.id: list(_inputs(task) & run.tasks.keys()) for task in self._with_inputs([one.id for one in tasks])
+            task.id: list(_inputs(task) & run.tasks.keys())
+            for task in self._with_inputs([one.id for one in tasks])
         }
         for id_ in dependencies_first(needed):
             shapes[id_] = shape_of(self._as_asked(run.tasks[id_]), shapes)

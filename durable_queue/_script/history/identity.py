@@ -41,49 +41,55 @@ class _Form(NamedTuple):
     is_of_0_9_0: bool
 
 
+type _Key = tuple[Role, _Form, str]
+type _Labels = tuple[object, ...]
+
+
 class Unclaimed:
-    """The earlier calls that no task of this start has taken. Each goes to one task, the settled ones first."""
+    """The earlier calls that no task of this start has taken. Each goes to one task, the finished ones first."""
 
     def __init__(self, calls: Iterable[EarlierCall], registry: Registry) -> None:
         self.calls = dict.fromkeys(sorted(calls, key=lambda call: not call.has_finished))
         self._forms: defaultdict[Role, set[_Form]] = defaultdict(set)
-        self._index: defaultdict[tuple[object, ...], deque[EarlierCall]] = defaultdict(deque)
+        self._index: dict[_Key, dict[_Labels, deque[EarlierCall]]] = {}
+        self._asked_labels: defaultdict[_Key, set[_Labels]] = defaultdict(set)
         for call in self.calls:
             role, (form, fingerprint) = Role.of(call.task), _identify(call, registry)
             self._forms[role].add(form)
-            self._index[role, form, fingerprint, _labels_of(call.task)].append(call)
-            self._index[role, form, fingerprint, None].append(call)
+            by_labels = self._index.setdefault((role, form, fingerprint), {})
+            by_labels.setdefault(_labels_of(call.task), deque()).append(call)
 
     def claim(self, asked: Sequence[Asked]) -> dict[str, EarlierCall]:
-        """Return the earlier calls of some tasks by id."""
-        found: dict[str, EarlierCall] = {}
+        """Return the earlier calls of some tasks by id.
+
+        The name and the metadata of a call may change, as the id of a trace does. They count only where they tell
+        equal calls apart, among the earlier calls or among these tasks.
+        """
         keys = [(task, self._keys_for(task, results)) for task, results in asked]
-        # Equal calls may differ in their names or metadata, and the program may have put them in another order.
-        for has_labels in True, False:
-            for task, own_keys in keys:
-                labels = _labels_of(task) if has_labels and own_keys else None
-                for key in own_keys:
-                    if task.id not in found and (call := self._take((*key, labels))):
-                        found[task.id] = call
+        labels = {task.id: _labels_of(task) for task, own_keys in keys if own_keys}
+        for task, own_keys in keys:
+            for key in own_keys:
+                self._asked_labels[key].add(labels[task.id])
+        found: dict[str, EarlierCall] = {}
+        for task, own_keys in keys:
+            for key in own_keys:
+                by_labels = self._index[key]
+                do_labels_count = len(by_labels) > 1 or len(self._asked_labels[key]) > 1
+                if equal := by_labels.get(labels[task.id] if do_labels_count else next(iter(by_labels))):
+                    found[task.id] = call = equal.popleft()
+                    del self.calls[call]
+                    break
         return found
 
-    def _keys_for(self, task: StoredTask, results: Results) -> list[tuple[object, ...]]:
-        role, keys = Role.of(task), list[tuple[object, ...]]()
+    def _keys_for(self, task: StoredTask, results: Results) -> list[_Key]:
+        role, keys = Role.of(task), list[_Key]()
         # The most names first, so that a call which is equal in all its names takes its own earlier call.
         for form in sorted(self._forms.get(role, ()), key=lambda form: (-len(form.names), form)):
             values = _values_of(task, results, is_of_0_9_0=form.is_of_0_9_0)
             if values.keys() >= set(form.names):
                 key = role, form, _fingerprint(task, values, form)
-                keys += [key] if (*key, None) in self._index else []
+                keys += [key] if key in self._index else []
         return keys
-
-    def _take(self, key: tuple[object, ...]) -> EarlierCall | None:
-        equal = self._index.get(key, deque())
-        while equal:
-            if (call := equal.popleft()) in self.calls:
-                del self.calls[call]
-                return call
-        return None
 
 
 def _identify(call: EarlierCall, registry: Registry) -> tuple[_Form, str]:
@@ -120,7 +126,7 @@ def _keys_of(task: StoredTask) -> tuple[str | None, ...]:
     return task.key, task.deduplication_key, task.idempotency_key
 
 
-def _labels_of(task: StoredTask) -> tuple[object, ...]:
+def _labels_of(task: StoredTask) -> _Labels:
     metadata = sorted(item for item in task.metadata.items() if item[0] not in (ENTRY, OWN_METADATA))
     return task.name, task.group, *_keys_of(task), *metadata
 

@@ -3,7 +3,6 @@
 from collections.abc import Callable
 from datetime import datetime
 
-from durable_queue._core.functions.enqueue_options import OWN_METADATA
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.model.templates import output_ids
 from durable_queue._core.rules import transitions
@@ -15,9 +14,8 @@ from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
 from durable_queue._core.rules.turns import NO_TURN, Turn
 from durable_queue._core.storage.copies import BLANK
-from durable_queue._core.util import json_text
 from durable_queue._script.history.stored import EarlierCall
-from durable_queue._script.record import with_own_entry
+from durable_queue._script.record import with_own_entry, without_own_entry
 
 _GIVEN_FIELDS = (
     *(
@@ -50,13 +48,12 @@ def as_new(task: StoredTask) -> StoredTask:
     """Return the record of a task as it was before the queue had ordered or started it."""
     added = task.turn | task.behind - output_ids(task.payload_text)
     depends_on = tuple(id_ for id_ in task.own_dependencies if id_ not in added)
-    metadata = {name: value for name, value in task.metadata.items() if name != OWN_METADATA}
     return changed(
         BLANK,
         **{name: getattr(task, name) for name in _GIVEN_FIELDS},
         depends_on=depends_on,
         tolerated=task.tolerated.intersection(depends_on),
-        metadata_text=json_text.encode(metadata, sort_keys=True),
+        metadata_text=without_own_entry(task).metadata_text,
         next_attempt_at=None if transitions.was_claimed(task) else task.next_attempt_at,
         limits_from=task.limits_from or task.created_at,
     )

@@ -39,7 +39,7 @@ class EarlierCall:
         steps: the results of its steps, by name.
         made: the tasks that it has added to the run, as they were before they started.
         spawned: the ids of those of them that it has spawned.
-        is_accepted: whether the user has accepted that the program may no longer ask for it.
+        is_accepted: whether the program need not ask for it again, as after `accept_changes`.
         is_of_0_9_0: whether a release up to that one has stored its arguments.
         fingerprint: stands for the arguments, if such a release has kept only the key of the call.
     """

@@ -19,6 +19,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 PLAN = json.loads(Path("plan.json").read_text(encoding="utf-8"))
 LOG = os.open("log.jsonl", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 POINTS = itertools.count(1)
+STEP_KEYS = {}
 GREETING = "Hello"
 KILLED, REFUSED, FAILED = 9, 3, 4
 
@@ -57,7 +58,7 @@ class Mortal(ForwardingStorage):
 
     async def save_steps(self, steps):
         await super().save_steps(steps)
-        log("stored", *(json.loads(step.result_text) for step in steps))
+        log("stored", *(STEP_KEYS.get((step.task_id, step.name)) for step in steps))
         may_die()
 
 
@@ -120,7 +121,7 @@ def book(name: str) -> str:
 
     def part(step):
         effect(step, name, key=context.step_key(step))
-        return context.step_key(step)
+        STEP_KEYS[context.task_id, step] = context.step_key(step)
 
     for step in "flight", "hotel":
         context.call(context.step(step, part, step))
