@@ -1,8 +1,9 @@
 """Deletes the tasks of the last start. If its run has not returned, their history takes their place."""
 
-from collections.abc import Collection, Mapping
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 lazy import json
 
 from durable_queue._core.functions.enqueue_options import OWN_METADATA
@@ -10,20 +11,14 @@ from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._script import marks, messages
 from durable_queue._script.parts import Parts
-from durable_queue._script.record import Record, own_entry_in
+from durable_queue._script.record import Record, own_entry_in, subject_of
 from durable_queue._script.stored_run import StoredRun
+from durable_queue._script.words import reads_key
 lazy from durable_queue._script.history.collecting import Collector, is_protected
 lazy from durable_queue._script.history.stored import History
 
 _PAGE = 100
 """How many tasks of a run that has returned are in memory at once."""
-
-
-class StoredHistory(NamedTuple):
-    """A history, and the ids of the tasks that hold it."""
-
-    history: History
-    ids: list[str]
 
 
 def is_unfinished(oldest: StoredTask) -> bool:
@@ -80,31 +75,57 @@ class LastStart:
             raise self._parts.messages.tasks_are_deleted()
         return await collector.add_to(History.read(self._tasks), tx)
 
-    def replace(self, record: Mapping[str, Any], *, accepts_changes: bool) -> StoredHistory:
-        """Store the history in place of the tasks, in one write.
+    def replace(
+        self, record: Mapping[str, Any], *, accepts_changes: bool, is_rehearsal: bool
+    ) -> tuple[History, list[str]]:
+        """Store the history in place of the tasks, in one write. Return it, and the ids of the tasks that hold it.
 
         Raises:
-            QueueStateError: that would forget a hold, or the run has done its work in another working directory.
+            QueueStateError: that would forget a hold, or this is another run, and the last one has had effects.
         """
         for task in self._run.tasks.values():
             if task.held and task.hold_reason != "parked" and not task.status.is_terminal:
                 raise self._parts.messages.is_held(task)
 
-        async def write(tx: Transaction) -> StoredHistory:
+        lost: list[StoredTask] = []
+
+        async def write(tx: Transaction) -> tuple[History, list[str]]:
             history = await self.history(tx)
-            if not (accepts_changes or marks.is_from_here(self._tasks[0])):
-                # A relative path among the arguments would stand for another file.
+            if not accepts_changes and (how := self._difference_from(record)):
                 if any(is_protected(call, self._run) for call in history.calls):
-                    raise messages.began_elsewhere(self._notes.get("folder"))
-                history = History()
+                    raise messages.is_another_run(how)
+                lost[:], history = (call.task for call in history.calls), History()
             for call in history.calls:
                 call.is_accepted |= accepts_changes
             await remove([task.id for task in self._tasks], tx)
             # The record is there too, in case the program dies before it has stored the root.
             metadata = {marks.ENTRY: marks.new_mark(), OWN_METADATA: json.dumps(record)}
-            return StoredHistory(history, await history.write(tx, metadata))
+            return history, await history.write(tx, metadata)
 
-        return self._parts.internals.write(write)
+        stored = self._parts.internals.write(write)
+        if not is_rehearsal:
+            tell_of_lost_keys(lost, self._run)
+        return stored
+
+    def _difference_from(self, record: Mapping[str, Any]) -> str | None:
+        """Return in words why a start is of another run, in which an equal call would be other work; or None."""
+        if not marks.is_from_here(self._tasks[0]):
+            # Release 0.4.0 has not stored which.
+            return f"in another working directory {self._notes.get('folder', '')}".strip()
+        subject = self._notes.get("subject") or (self._run.root and subject_of(self._run.root))
+        return "whose root had other arguments" if subject not in (None, record["subject"]) else None
+
+
+def tell_of_lost_keys(begun: Iterable[StoredTask], run: StoredRun) -> None:
+    """Name the functions whose unfinished calls have used idempotency keys that end with their run."""
+    lost = (
+        one
+        for one in begun
+        if one.key is one.idempotency_key is None or own_entry_in(one).get("has_kept_key")
+    )
+    for function, number in Counter(task.type for task in lost if run.may_have_effect(task)).items():
+        if function in run.registry.types and reads_key(run.registry.types[function]):
+            messages.say(messages.keys_are_given_up(function, number))
 
 
 def wait_for_hand_offs(parts: Parts) -> None:

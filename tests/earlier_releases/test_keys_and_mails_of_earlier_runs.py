@@ -119,8 +119,8 @@ def start(source_of, tmp_path):
 
 @each_release
 @plain_and_encrypted
-def test_a_run_that_begins_anew_takes_the_keys_of_the_earlier_release(start, release, keys):
-    """S30.17: the root is called again, so the run has not gone on. The keys outlast a second new beginning."""
+def test_a_start_takes_the_keys_of_the_earlier_release(start, release, keys):
+    """S30.17, S30.18: the keys outlast a second start."""
     first = start(PAYMENTS, keys, release=release, fault="lost answers")
     assert [name for name, _key in first] == ["once", "root", "settle", "step", "twice", "twice"]
 
@@ -143,7 +143,7 @@ def test_a_payment_in_which_the_earlier_release_was_killed_keeps_its_key(start, 
 @each_release
 @plain_and_encrypted
 def test_cache_by_takes_the_results_of_the_earlier_release_and_then_outlasts_edits(start, release, keys):
-    """S29.23, S30.4: only the mail that has failed is sent. Once a result is taken, no other argument counts."""
+    """S29.23, S30.3: only the mail that has failed is sent. Once a result is taken, no other argument counts."""
     first = start(MAILS, keys, release=release, fault="b")
     assert first == [("mail", "a"), ("mail", "b"), ("reminder", "a")]
     edited, returned = MAILS.replace('"old"', '"new"'), ("returned", "a@old b@new None")
@@ -182,3 +182,54 @@ def test_the_entries_of_cache_by_pass_between_releases(start, writer, keys):
     edited = MAILS.replace('"old"', '"new"').replace('"ab"', '"abc"').replace("hello", "welcome")
 
     assert start(edited, keys) == [("mail", "c"), ("returned", "a@old b@old c@new None")]
+
+
+@each_with_cache_by
+def test_a_key_that_the_earlier_release_has_kept_and_not_given_out_finds_its_call(start, writer):
+    """S30.18."""
+    first = start(PAYMENTS, [], release=writer, fault="lost answers")
+    start(PAYMENTS, [], release=writer, fault="kill in root")
+
+    assert start(PAYMENTS, []) == sorted([*first, PAID])
+
+
+TREES = """
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+NOON = datetime(2026, 1, 1, 12, tzinfo=ZoneInfo("Asia/Tokyo"))
+
+@task
+def mail(row: Row, at: datetime = NOON) -> str:
+    print("mail", row.address, flush=True)
+    if os.environ["FAULT"] == row.address:
+        os._exit(0)
+    return row.address
+
+@task
+def order(name: str) -> str:
+    print("order", name)
+    if SPAWNS:
+        TaskContext.current().spawn(mail.bind(Row(f"{name}-spawned"), NOON))
+    return mail.bind(Row(name), NOON).output
+
+@task
+def root() -> list[str]:
+    return [one.output for one in (*map(order.bind, ROWS), mail.bind(Row("last"), NOON))]
+"""
+
+
+@pytest.mark.parametrize("writer", since("0.4.0"))
+@pytest.mark.parametrize("spawns", [False, True], ids=["children", "spawns"])
+def test_a_killed_run_of_uncached_calls_goes_on_and_repeats_only_the_call_under_way(start, writer, spawns):
+    """S30.18: one parent has completed, and one has not. An added row counts, unless the run has spawned."""
+    source = f"SPAWNS = {spawns}\nROWS = 'abc'{TREES}"
+    first = start(source, [], release=writer, fault="b")
+    second = start(source.replace("'abc'", "'abcd'"), [], fault="c")
+    *third, returned = start(source.replace("'abc'", "'abcd'"), [])
+
+    rows = "abc" if spawns else "abcd"
+    once = [(function, row) for function in ("order", "mail") for row in rows] + [("mail", "last")]
+    once += [("mail", f"{row}-spawned") for row in rows if spawns]
+    assert sorted([*first, *second, *third]) == sorted([*once, ("mail", "b"), ("mail", "c")])
+    assert returned == ("returned", " ".join([*rows, "last"]))

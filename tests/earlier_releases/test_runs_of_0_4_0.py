@@ -56,8 +56,8 @@ def _in_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
 
-def start(arguments, caches, *, library=THIS_RELEASE, broken=False, source=SOURCE):
-    Path("tool.py").write_text(f"CACHES = {caches}{source}")
+def start(arguments, caches, *, library=THIS_RELEASE, broken=False):
+    Path("tool.py").write_text(f"CACHES = {caches}{SOURCE}")
     environment = os.environ | {"PYTHONPATH": str(library)}
     Path("send-b").touch()
     if not broken:
@@ -70,32 +70,20 @@ def start(arguments, caches, *, library=THIS_RELEASE, broken=False, source=SOURC
 
 @pytest.mark.parametrize("keys", [[], [new_key()]], ids=["plain", "encrypted"])
 @pytest.mark.parametrize(
-    ("then", "now", "printed"),
+    ("then", "now"),
     [
-        ((False, False), (False, False), "send-b A B"),
-        ((True, False), (True, False), "send-b A B"),
-        ((True, True), (True, True), "merge send-b A B"),
-        ((False, False), (True, True), "send-b A B"),
+        ((False, False), (False, False)),
+        ((True, False), (True, False)),
+        ((True, True), (True, True)),
+        ((False, False), (True, True)),
     ],
     ids=["uncached", "mixed", "cached", "cached since"],
 )
-def test_no_completed_call_is_repeated_and_no_change_is_named(release, keys, then, now, printed):
-    """S30.3, S30.4, S30.13."""
+def test_no_completed_call_is_repeated(release, keys, then, now):
+    """S30.18."""
     start(["tool.db", *keys], then, library=release, broken=True)
 
     stdout, stderr = start(["tool.db", *keys], now)
 
-    assert stdout == printed
+    assert stdout == "merge send-b A B"
     assert [line for line in stderr.splitlines() if not line.startswith("Continuing")] == []
-
-
-def test_an_edit_is_named_once_this_release_has_seen_the_run(release, new_store):
-    """S30.13."""
-    store, caches = new_store(), (False, False)
-    start([store], caches, library=release, broken=True)
-    start([store], caches, broken=True)
-
-    stdout, stderr = start([store], caches, source=SOURCE.replace('"merge"', '"edited"'))
-
-    assert stdout == "send-b A B"
-    assert stderr.startswith("the code of merge has changed, but merge is not called again,")

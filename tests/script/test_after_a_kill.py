@@ -1,4 +1,4 @@
-"""What a run that begins anew must still know of a run that was killed."""
+"""What a start must still know of a run that was killed."""
 
 import subprocess
 import sys
@@ -83,9 +83,7 @@ def test_output_or_does_not_let_a_later_run_repeat_an_interrupted_payment(form, 
     command = runs[-1].stderr.partition("until you say so: durable-queue ")[2].splitlines()[0]
     if way_out == "retry":
         assert python("-m", "durable_queue", *command.split()).returncode == 0
-    # The root has completed with the default, and a task that has completed does not run again.
-    result = None if (form, way_out) == ("root", "retry") else "b"
-    assert python("pay.py", form, way_out).stdout == f"b\nreturned {['a', result, 'c']}\n"
+    assert python("pay.py", form, way_out).stdout == "b\nreturned ['a', 'b', 'c']\n"
     assert python("pay.py", form).stdout == "returned ['a', 'b', 'c']\n"
 
 
@@ -93,7 +91,7 @@ def test_output_or_does_not_let_a_later_run_repeat_an_interrupted_payment(form, 
 @pytest.mark.parametrize(
     ("before", "arguments"), [([], []), ([], ["fresh"]), (["each"], ["each"]), (["each"], [])]
 )
-def test_a_new_beginning_waits_for_the_programs_of_the_last_run(before, arguments):
+def test_a_start_waits_for_the_programs_of_the_last_run(before, arguments):
     """S34.3: a plan starts no program, so it does not wait."""
     Path("films.py").write_text(FILMS)
     log = Path("log")

@@ -145,7 +145,7 @@ def test_a_run_that_returns_with_failures_says_what_the_next_one_repeats(
 
     with pytest.raises(TaskFailedError) if needed else contextlib.nullcontext():
         run(mail_all.bind(), MemoryQueueStorage(), tasks=[mail, mail_all, clean])
-    line = r"The next run begins anew, so (.*) would be repeated\. .* cache_by="
+    line = r"The run has returned, so the next one repeats (.*?)\. .* cache_by="
     assert re.findall(line, capsys.readouterr().err) == repeated
 
 

@@ -126,7 +126,7 @@ def test_wrong_arguments():
 
 
 @pytest.mark.parametrize("function", [ask, send], ids=["cache", "cache_by"])
-def test_an_unfinished_run_of_cached_calls_begins_anew_in_silence(store, function, capsys):
+def test_an_unfinished_run_of_cached_calls_repeats_the_forgotten_one_in_silence(store, function, capsys):
     """S29.26."""
     calls = fail_at_the_end([function.bind("a"), function.bind("b")], store)
     capsys.readouterr()
@@ -136,26 +136,17 @@ def test_an_unfinished_run_of_cached_calls_begins_anew_in_silence(store, functio
 
 
 @pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
-def test_it_says_that_an_unfinished_run_will_go_on_with_the_result(store, capsys, keys):
+def test_an_unfinished_run_repeats_the_forgotten_call_and_no_uncached_one(store, keys):
     """S29.26: the stored call has taken its argument as an output."""
-    run(ask.bind("of an earlier run"), store, encryption=keys)
     calls = fail_at_the_end([ask.bind(uncached.bind("a").output)], store, encryption=keys)
-    capsys.readouterr()
-    assert forget(ask.bind("of an earlier run"), store, encryption=keys) == 1
-    assert capsys.readouterr().err == ""
 
     assert forget(ask.bind("a"), store, tasks=iter([ask, uncached]), encryption=keys) == 1
-    assert capsys.readouterr().err == (
-        "An unfinished run will go on with the forgotten result of ask. It does not begin anew, because "
-        "1 completed call of uncached would be repeated. To begin anew, pass fresh=True.\n"
-    )
-    for expected in ["last"], ["a", "a"]:
-        run(calls, store, encryption=keys)
-        assert world.taken() == expected
+    run(calls, store, encryption=keys)
+    assert world.taken() == ["a", "last"]
 
 
 @pytest.mark.slow
-def test_a_call_that_a_kill_has_left_running_does_not_make_the_run_go_on(capsys):
+def test_a_forgotten_call_runs_again_after_a_kill(capsys):
     """S29.26."""
     program = (
         f"import os; from {__name__} import run, send, world; world.hooks['b'] = lambda: os._exit(9); "
@@ -169,22 +160,13 @@ def test_a_call_that_a_kill_has_left_running_does_not_make_the_run_go_on(capsys)
     assert world.taken() == ["a", "b"]
 
 
-def test_it_does_not_guess_about_functions_that_it_lacks(capsys):
-    """S29.26."""
-    fail_at_the_end([ask.bind("a"), send.bind("b")], "run.db")
-    capsys.readouterr()
-    forget(ask.bind("a"), "run.db", tasks=[ask])
-    assert capsys.readouterr().err.startswith("An unfinished run may go on with the forgotten result of ask.")
-
-
-def test_it_is_a_request_to_a_run_that_is_under_way(capsys):
+def test_it_is_a_request_to_a_run_that_is_under_way():
     """S29.26."""
     counts = []
     world.hooks["b"] = lambda: counts.append(forget(ask.bind("a"), "run.db"))
     calls = [ask.bind("a"), ask.bind("b")]
     run(calls, "run.db")
     assert counts == [1]
-    assert "The run that is under way will go on with the forgotten result of ask." in capsys.readouterr().err
     run(calls, "run.db")
     assert world.taken() == ["a", "a", "b"]
 

@@ -151,18 +151,18 @@ def test_a_call_that_would_fail_says_why():
 
 
 def test_a_parent_is_one_call_until_it_has_run(store, capsys):
-    """S30.24, S30.25: a run that goes on keeps its children, unless it is given up."""
+    """S30.24, S30.25: a parent below the root keeps its children, unless its run is given up."""
     assert str(plan(mail_all.bind("abc"), store)).splitlines() == [
         "mail_all: 1 to run (1 because the function has no cache)",
         "mail_all may make further calls, which this plan cannot see or count.",
     ]
     world.broken.add("b")
-    fails(mail_all.bind("abc"), store)
+    fails([mail_all.bind("abc")], store)
 
-    assert counts(plan(mail_all.bind("abc"), store)) == {"mail": (2, 1, 0), "mail_all": (1, 0, 0)}
-    assert counts(plan(mail_all.bind("abc"), store, fresh=True)) == {"mail_all": (0, 1, 0)}
+    assert counts(plan([mail_all.bind("abc")], store)) == {"mail": (2, 1, 0), "mail_all": (1, 0, 0)}
+    assert counts(plan([mail_all.bind("abc")], store, fresh=True)) == {"mail_all": (0, 1, 0)}
     assert capsys.readouterr().err == ""
-    run(mail_all.bind("abc"), store)
+    run([mail_all.bind("abc")], store)
     assert world.taken() == ["b"]
 
 
@@ -189,29 +189,6 @@ def test_the_output_of_a_response_is_no_further_call():
     assert "further calls" not in str(plan(ask.bind("a"), "run.db", tasks=[ask]))
 
 
-def test_it_does_not_announce_that_the_run_begins_anew(capsys):
-    """S30.24: nothing has begun."""
-    storage = MemoryQueueStorage()
-    world.broken.add("a")
-    fails(mail_all.bind("a"), storage)
-    newer = task(mail_all.__wrapped__, version=2)
-
-    assert counts(plan(newer.bind("a"), storage, tasks=[newer, mail])) == {"mail_all": (0, 1, 0)}
-    assert capsys.readouterr().err == ""
-    run(newer.bind("a"), storage, tasks=[newer, mail])
-    assert "Beginning anew" in capsys.readouterr().err
-
-
-def test_the_text_names_an_edit_that_the_run_would_ignore():
-    """S30.24."""
-    storage = MemoryQueueStorage()
-    world.broken.add("b")
-    fails(mail_all.bind("ab"), storage)
-    newer = task(mail_all.__wrapped__, version=2)
-
-    assert "mail_all" in str(plan(newer.bind("ab"), storage, tasks=[newer, mail])).splitlines()[-1]
-
-
 def test_an_interrupted_call_runs_again_unless_it_must_not(store, caplog):
     """S30.24: nothing is logged about the recovery, which has not happened."""
     for function, expected in (mail, (1, 2, 0)), (charge, (2, 1, 0)):
@@ -222,7 +199,7 @@ def test_an_interrupted_call_runs_again_unless_it_must_not(store, caplog):
 
         answer = plan(calls, store)
         assert counts(answer) == {function.__name__: expected}
-        assert ("It is not retried until you say so" in str(answer)) == (function is charge)
+        assert ("would fail the run" in str(answer)) == (function is charge)
         assert caplog.text == ""
         with suppress(TaskFailedError):
             run(calls, store)
@@ -249,20 +226,6 @@ def test_an_interrupted_call_with_an_effect_marker_is_done():
     assert counts(answer) == {"pay": (1, 0, 0), "receipt": (0, 1, 0)}
     assert "It is not retried" not in str(answer)
     assert run(call, SqliteQueueStorage("shop.db", shared=True), **options) == 1
-
-
-@pytest.mark.parametrize("first", [mail_all.bind("ab"), upload.bind()], ids=["calls", "steps"])
-def test_it_raises_what_run_would_refuse(store, first):
-    """S30.24."""
-    world.broken.update(["b", "upload"])
-    fails(first, store)
-    errors = []
-    for function in plan, run:
-        with pytest.raises(QueueStateError, match="unfinished run of another call") as raised:
-            function(mail_all.bind("xy"), store)
-        errors.append(str(raised.value))
-
-    assert errors[0] == errors[1]
 
 
 def test_it_refuses_the_queue_of_an_application():

@@ -36,8 +36,8 @@ def test_a_function_that_must_not_run_twice_is_not_called_again(store):
     assert calls == ["charge"]
 
 
-def test_a_run_that_goes_on_reopens_a_task_whose_cancel_lasts(store):
-    """S6.11: as it reopens any cancelled task that it needs."""
+def test_the_next_start_runs_a_call_whose_cancel_lasts(store):
+    """S6.11: that call gets a new task."""
     world.broken.add("a")
     with pytest.raises(TaskFailedError):
         run(sentence.bind(["a", "b"], []), store)

@@ -1,4 +1,4 @@
-"""A run that goes on keeps the order of the tasks that it has spawned with `in_order`."""
+"""A second start keeps the order of the tasks that it has spawned with `in_order`."""
 
 import pytest
 

@@ -30,8 +30,8 @@ def fail(edited, rows):
 
 
 @pytest.mark.parametrize("edit", [{}, {"name": "address"}, {"more": ", host: str = 'new'"}])
-def test_an_unfinished_run_begins_anew_and_sends_only_the_rest(edited, edit):
-    """S30.4."""
+def test_an_unfinished_run_sends_only_the_rest(edited, edit):
+    """S30.3."""
     fail(edited, ["ada", "bob"])
 
     second = edited(script(["ada", "bob", "eve"], **edit))
@@ -40,104 +40,47 @@ def test_an_unfinished_run_begins_anew_and_sends_only_the_rest(edited, edit):
     assert edited(script(["ada", "bob", "eve"], **edit)).calls == 0
 
 
-@pytest.mark.parametrize(
-    ("first", "edit"),
-    [("test", {}), ("test", {"more": ", *, host: str"}), ("ada", {"value": "to.upper()"})],
-    ids=["None", "None and arguments that do not fit", "another value"],
-)
-def test_it_goes_on_if_a_completed_call_would_not_be_skipped(edited, capsys, first, edit):
-    """S30.4."""
-    fail(edited, [first, "bob"])
-    world.broken.add("bob")
+@pytest.mark.parametrize("edit", [{}, {"name": "address"}])
+def test_a_call_for_which_cache_by_gives_none_is_not_repeated(edited, edit):
+    """S30.3."""
+    fail(edited, ["test", "bob"])
 
-    with pytest.raises(TaskFailedError):
-        edited(script([first, "bob"], **edit))
-
-    assert "Continuing the run" in capsys.readouterr().err
-    assert first not in world.calls
-
-
-def test_another_call_replaces_the_run_only_if_all_results_are_stored(edited):
-    """S30.5."""
-    fail(edited, ["ada", "bob"])
-    assert edited(script(["ada", "bob"]), "f.bind(1)").calls == 1
-
-    world.broken.add("eve")
-    with pytest.raises(TaskFailedError):
-        edited(script(["test", "eve"]))
-    with pytest.raises(QueueStateError, match="would forget 1 completed task"):
-        edited(script(["test", "eve"]), "f.bind(1)")
-
-
-ADVICE = 'If you have renamed send, keep the old name, as in @task(type="send").'
+    assert edited(script(["test", "bob"], **edit)).calls == 1
 
 
 def renamed(source):
     return source.replace("send", "mail")
 
 
-@pytest.mark.parametrize(("name", "root"), [("to", "f"), ("address", "f"), ("to", "g")])
-def test_a_renamed_function_gets_a_warning_before_its_first_call(edited, caplog, name, root):
-    """S30.2: also if its parameter or the root is renamed with it."""
-    edited(script(["ada"]))
-    before = []
-    world.hooks["ada"] = lambda: before.extend(caplog.messages)
+@pytest.mark.parametrize("is_unfinished", [False, True])
+@pytest.mark.parametrize(("name", "root"), [("to", "f"), ("address", "g")])
+def test_a_renamed_function_is_refused_until_it_has_its_old_name(edited, name, root, is_unfinished):
+    """S30.16: also if its parameter and the root are renamed with it."""
+    fail(edited, ["ada", "bob"]) if is_unfinished else edited(script(["ada"]))
+    source = renamed(script(["ada", "bob"], name)).replace("def f", f"def {root}")
 
-    [warning] = edited(
-        renamed(script(["ada"], name)).replace("def f", f"def {root}"), f"{root}.bind()"
-    ).warnings
+    for _ in range(2):
+        with pytest.raises(QueueStateError, match=r'send had cache_by and is gone.*@task\(type="send"\)'):
+            edited(source, f"{root}.bind()")
 
-    assert warning.startswith("'mail' has cache_by")
-    assert warning.endswith(ADVICE)
-    assert warning in before
+    assert edited(source.replace("@task(", '@task(type="send", '), f"{root}.bind()").calls == 1
 
 
-@pytest.mark.parametrize(
-    ("second", "call"),
-    [
-        (renamed(script(["ada"])).replace("@task(", '@task(type="send", '), "f.bind()"),
-        (script([]) + renamed(script(["ada"])), "f.bind()"),
-        ((script([]) + renamed(script(["ada"]))).replace("def f", "def g"), "g.bind()"),
-        (renamed(script(["ada"], "url")).replace("def f", "def g"), "g.bind()"),
-    ],
-    ids=["the advice", "a further function", "only the root is gone", "another script"],
-)
-def test_other_edits_get_no_such_warning(edited, second, call):
-    """S30.2."""
-    edited(script(["ada"]))
+def test_a_function_that_has_once_been_there_beside_the_other_is_not_new(edited):
+    """S30.16: afterwards two scripts can take turns on one file."""
+    first, second = script(["ada"]), renamed(script(["ada"]))
 
-    assert edited(second, call).warnings == []
-
-
-def test_one_common_parameter_does_not_make_another_script_a_rename(edited):
-    """S30.2."""
-    edited(script(["ada"], more=", url: str").replace("bind(one)", "bind(one, one)"))
-
-    assert edited(renamed(script(["ada"])).replace("def f", "def g"), "g.bind()").warnings == []
-
-
-@pytest.mark.parametrize("call", ["f.bind()", "f.bind(1)"])
-def test_the_refusal_after_a_rename_names_the_way_out(edited, call):
-    """S30.5, S30.6."""
-    fail(edited, ["ada", "bob"])
-    source = renamed(script(["ada", "bob"]))
-
-    with pytest.raises(QueueStateError) as raised:
-        edited(source, call)
-
-    assert ADVICE in raised.value.__notes__
-    assert edited(source.replace("@task(", '@task(type="send", '), call).calls == 1
-
-
-def test_a_function_of_any_earlier_run_is_not_new(edited):
-    """S30.2: two scripts take turns on one file."""
-    sources = [script(["ada"]), renamed(script(["ada"]))] * 2
-
-    assert [len(edited(source).warnings) for source in sources] == [0, 1, 0, 0]
+    assert [edited(source).calls for source in (first, first + second, second, first, second)] == [
+        1,
+        1,
+        0,
+        0,
+        0,
+    ]
 
 
 def test_a_function_that_only_gains_cache_by_is_not_new(edited):
-    """S30.2: also if the same edit removes another function."""
+    """S30.16: also if the same edit removes another function."""
     edited("""
 @task
 def look_up() -> str:
@@ -156,7 +99,7 @@ def f() -> None:
 
 @pytest.mark.parametrize("is_unfinished", [False, True])
 def test_a_migration_sends_no_mail_again(store, is_unfinished):
-    """S29.21, S30.4, S30.24."""
+    """S29.21, S30.3, S30.24."""
 
     @task(type="send", cache_by=lambda address: address)
     def before(address: str) -> None:

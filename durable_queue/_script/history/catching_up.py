@@ -49,7 +49,7 @@ class CatchUp:
         self._changed: set[str] = set()
         self._ready: dict[str, StoredTask] = {}
         self._let_go: set[str] = set()
-        self._asked: defaultdict[str, set[str]] = defaultdict(set)
+        self._asked: defaultdict[str, dict[str, str]] = defaultdict(dict)
         self._watched = self._ever_watched = self._functions_to_watch()
         internals.park(self._is_early, self._watched)
 
@@ -77,8 +77,7 @@ class CatchUp:
             if task is None:
                 continue
             if event == "enqueued" and task.type != marks.LIST:
-                self._shapes[task_id] = shape_of(task, self._shapes)
-                self._asked[task.type].add(self._shapes[task_id])
+                self._shapes[task_id] = self._asked[task.type][task_id] = shape_of(task, self._shapes)
                 self._has_recognised |= self._was_stored(task)
             is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
             if is_unstarted and task.type in self._ever_watched and task_id not in self._let_go:
@@ -215,8 +214,11 @@ class CatchUp:
         """Yield by function how many more unfinished calls this start has left out than it has added."""
         for function, known in self._history.shapes.items():
             asked = self._asked[function]
-            left_out = sum(is_unfinished and shape not in asked for shape, is_unfinished in known.items())
-            if (number := left_out - len(asked - known.keys())) > 0:
+            left_out = {shape for shape, is_unfinished in known.items() if is_unfinished} - set(
+                asked.values()
+            )
+            added = sum(shape not in known and not self._calls.get(id_) for id_, shape in asked.items())
+            if (number := len(left_out) - added) > 0:
                 yield function, number
 
     def resumed_parents(self) -> list[str]:

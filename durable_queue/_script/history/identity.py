@@ -7,6 +7,7 @@ A *fingerprint* stands for the values of the arguments, so it is known only once
 import json
 from collections import defaultdict, deque
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
@@ -98,7 +99,8 @@ def _identify(call: EarlierCall, registry: Registry) -> tuple[_Form, str]:
         return _Form(tuple(names), is_of_0_9_0=True), digest
     values = _values_of(call.task, call.inputs, is_of_0_9_0=call.is_of_0_9_0)
     function = registry.types.get(call.task.type)
-    parameters = function.signature.parameters if function and function.signature else values
+    signature = function.for_form(call.task.call_form).signature if function else None
+    parameters = signature.parameters if signature else values
     form = _Form(tuple(sorted(values.keys() & parameters.keys())), call.is_of_0_9_0)
     return form, _fingerprint(call.task, values, form)
 
@@ -118,7 +120,8 @@ def _fingerprint(task: StoredTask, values: dict[str, Any], form: _Form) -> str:
     renamed = [value for name, value in values.items() if name not in form.names]
     if form.is_of_0_9_0:
         return _digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
-    return _digest([json_text.unlimited_text([named, renamed], sort_keys=True), _keys_of(task)])
+    text_of = partial(json_text.unlimited_text, sort_keys=True)
+    return _digest([text_of(named), sorted(map(text_of, renamed)), _keys_of(task)])
 
 
 def _keys_of(task: StoredTask) -> tuple[str | None, ...]:

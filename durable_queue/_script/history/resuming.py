@@ -9,7 +9,7 @@ from durable_queue._core.rules import transitions
 from durable_queue._core.rules.children import NewTasks, conclude_with
 from durable_queue._core.rules.claims import claim
 from durable_queue._core.rules.drafts import Draft
-from durable_queue._core.rules.outcomes import Completed, Failed, Outcome, Requeued
+from durable_queue._core.rules.outcomes import Completed, Requeued
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.rules.transitions import changed
 from durable_queue._core.rules.turns import NO_TURN, Turn
@@ -84,16 +84,15 @@ async def resume(
     task = changed(task, started_at=earlier.started_at or tx.now, attempts_reset=True)
     if takes_key:
         task = changed(task, idempotency_key=call.key)
-    outcome: Outcome = Requeued(has_started=False)
-    if call.has_finished:
-        outcome = Completed(result_text=earlier.result_text, result_facts=earlier.result_facts, skipped=True)
-    elif (call.is_settled or keeps_failure) and earlier.last_failure:
-        is_cancelled = earlier.status is TaskStatus.CANCELLED
-        outcome = Failed(failure=earlier.last_failure, may_retry=False, cancels=is_cancelled)
-    elif not call.made:
-        return tx.put(task)
-    made = _made_again(call, task, tx.now, new_id) if call.made else None
-    return await conclude_with(tx, claim(tx, task), outcome, made, at=tx.now, jitter=0.5, keep_failures=0)
+    if call.has_finished or call.made:
+        result = Completed(result_text=earlier.result_text, result_facts=earlier.result_facts, skipped=True)
+        outcome = result if call.has_finished else Requeued(has_started=False)
+        made = _made_again(call, task, tx.now, new_id) if call.made else None
+        task = await conclude_with(tx, claim(tx, task), outcome, made, at=tx.now, jitter=0.5, keep_failures=0)
+    if (call.is_settled or keeps_failure) and earlier.last_failure and task.status is TaskStatus.PENDING:
+        # Without an event, because nothing has failed now.
+        task = transitions.fail(transitions.claim(task, tx.now), earlier.last_failure, tx.now)
+    return tx.put(task)
 
 
 def _made_again(call: EarlierCall, parent: StoredTask, now: datetime, new_id: Callable[[], str]) -> NewTasks:

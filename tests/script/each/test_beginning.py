@@ -89,9 +89,9 @@ def test_calls_that_have_completed_before_they_got_cache_by_are_not_repeated(edi
     """S30.32."""
     fail(list(map(edited.load(SEND.format("")).send.bind, ["ada", "bob"])), edited.storage, "bob")
 
-    with pytest.raises(QueueStateError, match="started calls of send"):
-        list(run_each([edited.load(WITH_CACHE_BY).send.bind("ada")], edited.storage))
-    assert world.calls == []
+    list(run_each(map(edited.load(WITH_CACHE_BY).send.bind, ["ada", "bob"]), edited.storage))
+
+    assert world.calls == ["bob"]
 
 
 @pytest.mark.parametrize(
@@ -137,25 +137,19 @@ def each(calls, storage):
 
 
 @pytest.mark.parametrize(("first", "second"), [(each, each), (run, each), (each, run)])
-def test_a_renamed_function_with_cache_by_gets_one_warning_before_its_first_call(
-    edited, caplog, first, second
-):
-    """S30.30, S30.2: also after a start in which all calls were hits."""
+def test_a_renamed_function_with_cache_by_is_refused(edited, first, second):
+    """S30.16: also after a start in which all calls were hits."""
     for _ in range(2):
         first([edited.load(WITH_CACHE_BY).send.bind("ada")], edited.storage)
-    before = []
-    world.hooks["ada"] = lambda: before.extend(caplog.messages)
+    world.taken()
 
     for _ in range(2):
-        second([edited.load(RENAMED).mail.bind("ada")], edited.storage)
-
-    [warning] = caplog.messages
-    assert before == [warning]
-    assert warning.startswith("'mail' has cache_by")
-    assert warning.endswith('If you have renamed send, keep the old name, as in @task(type="send").')
+        with pytest.raises(QueueStateError, match="If you have renamed send"):
+            second([edited.load(RENAMED).mail.bind("ada")], edited.storage)
+    assert world.calls == []
 
 
-def test_further_functions_get_no_such_warning(edited, caplog):
+def test_further_functions_are_no_renames(edited):
     """S30.30: not those of another module either, which a later row brings."""
     each([edited.load(WITH_CACHE_BY).send.bind("ada")], edited.storage)
     source = f"import other\n{WITH_CACHE_BY}{RENAMED}"
@@ -163,8 +157,8 @@ def test_further_functions_get_no_such_warning(edited, caplog):
         script = edited.load(source, other=WITH_CACHE_BY.replace("send", "post"))
         each([*(script.mail.bind(str(n)) for n in range(30)), script.other.post.bind("ada")], edited.storage)
 
-    assert caplog.messages == []
-
     script = edited.load(source, other=WITH_CACHE_BY.replace("send", "letter"))
-    each([*(script.mail.bind(str(n)) for n in range(30)), script.other.letter.bind("ada")], edited.storage)
-    assert "If you have renamed post" in caplog.text
+    with pytest.raises(QueueStateError, match="If you have renamed post"):
+        each(
+            [*(script.mail.bind(str(n)) for n in range(30)), script.other.letter.bind("ada")], edited.storage
+        )

@@ -1,11 +1,10 @@
-"""A run that begins anew by itself keeps the idempotency keys of the calls that had started."""
+"""A call that has begun keeps its idempotency key at the next start."""
 
 from contextlib import nullcontext
 
 import pytest
 
-from durable_queue import BlockingQueue, TaskContext, TaskFailedError, run, task
-from durable_queue._script.record import record_in
+from durable_queue import TaskContext, TaskFailedError, run, task
 from durable_queue.encryption import Keys, new_key
 from tests.script import world
 
@@ -54,12 +53,12 @@ def note() -> None:
 
 @task
 def bill(function: str = "charge", key: str | None = None) -> list[int | None]:
-    """Make a cached call, so that an unfinished run begins anew, and a payment for each of `prices`."""
+    """Make a cached call, and a payment for each of `prices`."""
     world.enter("bill")
     pays = {"charge": charge, "charge_once": charge_once, "quote": quote}[function]
     amounts = prices.get("cents") or [price.bind(1).output]
     calls = [pays.bind(one).options(idempotency_key=prices.get("key", key)).output for one in amounts]
-    return [price.bind(2).output, *calls, *([note.bind().output] if "note" in prices else [])]
+    return [price.bind(2).output, *calls]
 
 
 def keys_of(store, *broken, call=None, **options):
@@ -108,17 +107,6 @@ def test_equal_payments_take_the_keys_in_order_and_others_get_new_ones(store):
     assert keys_of(store) == [seven, *fives]
 
 
-def test_a_run_that_goes_on_gives_out_only_the_keys_that_are_left(store):
-    """S30.17: the completed note makes the third run go on, and the payment of the output starts only then."""
-    prices["cents"] = [1500, 1500]
-    one, two = keys_of(store, "charge")
-    prices.update(cents=[1500, price.bind(3).output], note=True)
-
-    assert keys_of(store, "charge", "price") == [one]
-    assert keys_of(store) == [one, two]
-    assert world.calls.count("bill") == 2
-
-
 def test_a_call_that_had_not_started_passes_no_key_on(store):
     """S30.17: the one payment that is left has to get the key which the service has seen."""
     prices["cents"] = [price.bind(3).output, 1500]
@@ -126,33 +114,6 @@ def test_a_call_that_had_not_started_passes_no_key_on(store):
     prices["cents"] = [1500]
 
     assert keys_of(store) == started
-
-
-def test_the_key_of_a_call_that_has_completed_is_not_given_out_again(edited):
-    """S30.17: the payment of 5 completes in the second run, and that of 7 never does."""
-    script = """
-@task(cache_by=lambda cents: cents)
-def charge(cents: int) -> None:
-    world.calls.append(f"{cents} {TaskContext.current().idempotency_key}")
-    world.enter(str(cents))
-
-@task
-def f() -> list[None]:
-    return [charge.bind(5).output, charge.bind(7).output]
-"""
-    for broken in {"5", "7"}, {"7"}:
-        world.broken.update(broken)
-        with pytest.raises(TaskFailedError):
-            edited(script)
-        world.broken.clear()
-    # The keys that are left show only in the record, because the entry keeps the call from running.
-    with pytest.raises(TaskFailedError):
-        edited(script.replace("world.enter(str(cents))", "raise ValueError"))
-    with BlockingQueue(edited.storage) as queue:
-        [root] = [one for one in queue.get_tasks() if one.key == "run"]
-
-    seven = {call.split()[1] for call in world.calls if call.startswith("7 ")}
-    assert [set(keys) for keys in record_in(root).carried.keys["charge"].values()] == [seven]
 
 
 NEW_KEYS = (
@@ -211,7 +172,7 @@ def f() -> list[None]:
 
 
 def test_a_renamed_parameter_keeps_the_key_and_swapped_values_do_not(edited):
-    """S30.17: each edit is also one of the root, so that the run begins anew."""
+    """S30.4, S30.17."""
     for names, pairs in [
         (("source", "target"), [("ada", "bob")]),
         (("source", "target"), [("bob", "ada"), ("eve", "joe")]),
@@ -262,17 +223,6 @@ def f() -> None:
     assert "idempotency key" not in str(said.lines + said.warnings)
 
 
-def test_a_run_of_another_call_says_so_too(store, capsys):
-    """S30.19."""
-    keys_of(store, "charge", call=bill.bind("charge_once"))
-    keys_of(store, "charge", call=bill.bind("charge_once"))
-    assert "idempotency key" not in capsys.readouterr().err
-
-    keys_of(store, call=bill.bind("charge_once", None))
-
-    assert NEW_KEYS in capsys.readouterr().err
-
-
 @task
 def bill_rows() -> list[int]:
     rows = enumerate(prices["cents"])
@@ -296,13 +246,19 @@ def test_an_explicit_key_wins(store):
     assert [key for _, key, _ in keys_of(store)] == ["order 1"]
 
 
-@pytest.mark.parametrize(
-    "second", [{"fresh": True}, {"call": bill.bind("charge", None)}], ids=["fresh", "other"]
-)
-def test_fresh_and_another_call_give_new_keys(store, second):
+def test_another_run_gives_new_keys_and_says_so(store, capsys):
+    """S30.5, S30.19."""
+    [first] = keys_of(store, "charge", call=bill.bind("charge_once"))
+    [again] = keys_of(store, call=bill.bind("charge"))
+
+    assert first[1] != again[1]
+    assert NEW_KEYS in capsys.readouterr().err
+
+
+def test_fresh_gives_new_keys(store):
     """S30.17."""
     [first] = keys_of(store, "charge")
-    [again] = keys_of(store, **second)
+    [again] = keys_of(store, fresh=True)
 
     assert first[1] != again[1]
 
@@ -331,7 +287,7 @@ def test_a_root_with_its_own_key_or_with_a_payment_as_its_child_gets_no_warning(
     assert caplog.messages == []
 
 
-def test_the_keys_outlast_a_crash_between_the_old_run_and_the_new(store, monkeypatch):
+def test_the_keys_outlast_a_crash_between_the_last_start_and_the_new_root(store, monkeypatch):
     """S30.17."""
     encryption = Keys([new_key()])
     first = keys_of(store, "charge", encryption=encryption)
@@ -346,30 +302,3 @@ def test_the_keys_outlast_a_crash_between_the_old_run_and_the_new(store, monkeyp
                 run(bill.bind(), store, encryption=encryption)
 
     assert keys_of(store, encryption=encryption) == first
-
-
-@task
-def with_note() -> list[int | None]:
-    return [price.bind(1).output, note.bind().output]
-
-
-@pytest.mark.parametrize(
-    ("call", "is_told"),
-    [
-        (bill.bind(), True),
-        (bill.bind("charge_once"), True),
-        (bill.bind(key="own"), False),
-        (with_note.bind(), False),
-    ],
-    ids=["uncached", "cache_by", "its own key", "no use for a key"],
-)
-def test_a_failure_with_a_kept_key_names_the_way_out(store, call, is_told):
-    """S30.17."""
-    world.broken.update(["charge", "note"])
-    told = []
-    for fresh in False, False, True:
-        with pytest.raises(TaskFailedError) as raised:
-            run(call, store, fresh=fresh)
-        told.append(any("idempotency key" in one and "fresh=True" in one for one in raised.value.__notes__))
-
-    assert told == [False, is_told, False]
