@@ -168,28 +168,6 @@ def test_the_tool_of_the_script_guide_finds_duplicates(run_page, monkeypatch, ca
     assert capsys.readouterr().out == f"{folder / 'b'} = {folder / 'c'}\n"
 
 
-def test_the_uncached_script_of_the_guide_goes_on_without_the_new_address(run_page):
-    page = run_page(SCRIPT_GUIDE)
-    sent, unreachable = [], {"bob"}
-
-    def deliver(_greeting, address):
-        if address in unreachable:
-            raise ConnectionError
-        sent.append(address)
-
-    page.print = deliver
-    addresses = Path("addresses.txt")
-    addresses.write_text("ada bob")
-    with pytest.raises(TaskFailedError):
-        run(page.mail_all.bind(addresses), "all.db")
-
-    unreachable.clear()
-    addresses.write_text("ada bob eve")
-    run(page.mail_all.bind(addresses), "all.db")
-
-    assert sent == ["ada", "bob"]
-
-
 def test_the_migration_example_reads_the_first_version(run_page):
     page = run_page(ROOT / "docs" / "how-to" / "in-production.md")
     payload = page.migrate(page.migrate({"address": "ada", "after": 30}, 1), 2)

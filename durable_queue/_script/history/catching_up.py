@@ -8,8 +8,8 @@ runs. The root, the cached calls and the settled calls go on, and ask for furthe
 soon turns up. Otherwise the queue comes to rest, and `go_on_or_refuse` decides.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -23,7 +23,7 @@ from durable_queue._core.storage.ordering import order_key
 from durable_queue._core.storage.values import StoredStep
 from durable_queue._core.util.json_text import JsonText
 from durable_queue._script import marks, messages
-from durable_queue._script.history.collecting import is_protected
+from durable_queue._script.history.collecting import count_effects, is_protected
 from durable_queue._script.history.identity import Asked, Unclaimed, shape_of
 from durable_queue._script.history.resuming import resume
 from durable_queue._script.history.stored import EarlierCall, History, Role
@@ -49,7 +49,8 @@ class CatchUp:
         self._changed: set[str] = set()
         self._ready: dict[str, StoredTask] = {}
         self._let_go: set[str] = set()
-        self._asked: defaultdict[str, dict[str, str]] = defaultdict(dict)
+        self._new: set[str] = set()
+        self._shapes_seen: Counter[str] = Counter()
         self._watched = self._ever_watched = self._functions_to_watch()
         internals.park(self._is_early, self._watched)
 
@@ -77,33 +78,32 @@ class CatchUp:
             if task is None:
                 continue
             if event == "enqueued" and task.type != marks.LIST:
-                self._shapes[task_id] = self._asked[task.type][task_id] = shape_of(task, self._shapes)
-                self._has_recognised |= self._was_stored(task)
+                self._shapes[task_id] = shape_of(task, self._shapes)
+                self._has_recognised |= self._stored_before(task) > 0
             is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
             if is_unstarted and task.type in self._ever_watched and task_id not in self._let_go:
                 self._changed.add(task_id)
 
-    def _was_stored(self, task: StoredTask) -> bool:
-        return self._shapes.get(task.id) in self._history.shapes.get(task.type, ())
+    def _stored_before(self, task: StoredTask) -> int:
+        """Return how many calls with the shape of a task the earlier starts have stored and not settled."""
+        known = self._history.shapes.get(task.type)
+        return known[self._shapes.get(task.id, "")] if known else 0
 
     # Letting tasks go
 
     def advance(self) -> bool:
         """Let go of each ready task that need not wait, and return whether there was one."""
-        has_advanced = False
-        while self._changed or self._is_due:
-            # It stays due if the storage fails.
-            self._is_due = True
-            self._internals.between_writes(self._identify)
-            if tasks := list(filter(self._may_go, self._ready.values())):
-                self._internals.between_writes(partial(self._copy_steps, tasks))
-                self._internals.write(partial(self._release, tasks), partial(self._note_released, tasks))
-                has_advanced = True
-            self._is_due = False
-            if not any(self._calls[task.id] for task in tasks):
-                # Only a resumed call asks for further calls at once. The caller has to show the progress meanwhile.
-                break
-        return has_advanced
+        if not (self._changed or self._is_due):
+            return False
+        # It stays due if the storage fails.
+        self._is_due = True
+        self._internals.between_writes(self._identify)
+        if tasks := list(filter(self._may_go, self._ready.values())):
+            if steps := self._steps_for(tasks):
+                self._internals.between_writes(partial(self._internals.storage.save_steps, steps))
+            self._internals.write(partial(self._release, tasks), partial(self._note_released, tasks))
+        self._is_due = False
+        return bool(tasks)
 
     async def _identify(self) -> None:
         """Read the changed tasks, and look for the earlier call of each one whose arguments are known."""
@@ -119,7 +119,12 @@ class CatchUp:
             with suppress(DecryptionError, PayloadError, TaskNotFoundError):
                 asked.append((task, await argument_results(reader, task) if task.takes_outputs else {}))
         found = self._unclaimed.claim(asked)
-        self._calls |= {task.id: found.get(task.id) for task in new}
+        for task in new:
+            self._calls[task.id] = call = found.get(task.id)
+            shape = self._shapes.get(task.id, "")
+            self._shapes_seen[shape] += not (call and call.has_finished)
+            if call is None and self._shapes_seen[shape] > self._stored_before(task):
+                self._new.add(task.id)
         self._missing -= Counter(
             Role.of(call.task) for call in found.values() if self._must_be_asked_for(call)
         )
@@ -136,23 +141,21 @@ class CatchUp:
 
     def _rival_of(self, task: StoredTask) -> Role | None:
         """Return the missing calls that a new task may repeat: those of its function, also under an old name."""
-        if not self._missing or self._calls[task.id] or self._was_stored(task):
+        if not self._missing or task.id not in self._new:
             return None
         if (role := Role.of(task)) in self._missing:
             return role
         is_unknown = task.type not in self._known_functions
         return next((gone for gone in self._gone if is_unknown and gone.is_root == role.is_root), None)
 
-    async def _copy_steps(self, tasks: Sequence[StoredTask]) -> None:
-        steps = [
+    def _steps_for(self, tasks: Sequence[StoredTask]) -> list[StoredStep]:
+        return [
             StoredStep(task.id, task.created_at, name, JsonText(text))
             for task in tasks
             if (call := self._calls[task.id])
             for name, text in call.steps.items()
             if text is not None
         ]
-        if steps:
-            await self._internals.storage.save_steps(steps)
 
     async def _release(self, tasks: Sequence[StoredTask], tx: Transaction) -> None:
         ended = []
@@ -210,16 +213,12 @@ class CatchUp:
 
     # What to say at the end
 
-    def dropped(self) -> Iterator[tuple[str, int]]:
-        """Yield by function how many more unfinished calls this start has left out than it has added."""
-        for function, known in self._history.shapes.items():
-            asked = self._asked[function]
-            left_out = {shape for shape, is_unfinished in known.items() if is_unfinished} - set(
-                asked.values()
-            )
-            added = sum(shape not in known and not self._calls.get(id_) for id_, shape in asked.items())
-            if (number := len(left_out) - added) > 0:
-                yield function, number
+    def dropped(self, run: StoredRun) -> Counter[str]:
+        """Return by function how many more calls the earlier starts have left unfinished than this start has made."""
+        finished, unfinished = count_effects(
+            run, {id_ for id_, call in self._calls.items() if call and call.has_finished}
+        )
+        return self._history.owed - finished - unfinished
 
     def resumed_parents(self) -> list[str]:
         """Return the functions whose stored calls this start has taken in place of calling them."""

@@ -1,6 +1,7 @@
 """Adds the tasks of the last start to the history of its run."""
 
-from collections.abc import Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Iterator
 from contextlib import suppress
 
 from durable_queue._cache.by_value import add_entry
@@ -25,6 +26,14 @@ from durable_queue._script.stored_run import StoredRun, has_finished, has_own_fa
 def is_protected(call: EarlierCall, run: StoredRun) -> bool:
     """Whether a call has had an effect, or may have had one that must not happen twice."""
     return call.has_finished or bool(call.steps) or run.needs_manual_retry(call.task)
+
+
+def count_effects(run: StoredRun, done_before: Container[str]) -> tuple[Counter[str], Counter[str]]:
+    """Return by function how many calls with an effect a start has finished itself, and how many it has left."""
+    tasks = [one for one in run.tasks.values() if one is not run.root and run.may_have_effect(one)]
+    own = [task for task in tasks if not (task.skipped or task.id in done_before)]
+    finished = Counter(task.type for task in own if has_finished(task))
+    return finished, Counter(task.type for task in own) - finished
 
 
 class Collector:
@@ -71,7 +80,11 @@ class Collector:
         # While a protected call was missing, the start may have been refused. Its new calls must then stay new.
         has_passed = not any(is_protected(call, run) and not call.is_accepted for call in unasked)
         functions = {call.task.type for call in calls}
-        return History(calls, self._shapes(history, functions, settled, has_passed=has_passed))
+        shapes = self._shapes(history, functions, settled, has_passed=has_passed)
+        done_before = {id_ for id_, call in resumed.items() if call.has_finished}
+        finished, unfinished = count_effects(run, done_before)
+        owed = history.owed - finished
+        return History(calls, shapes, owed | unfinished if has_passed else owed)
 
     # Which tasks become earlier calls
 
@@ -225,9 +238,9 @@ class Collector:
 
     def _shapes(
         self, history: History, functions: set[str], settled: set[str], *, has_passed: bool
-    ) -> dict[str, dict[str, bool]]:
+    ) -> dict[str, Counter[str]]:
         """Return `History.shapes`, given the functions of the earlier calls and the ids of the settled tasks."""
-        run, found = self._run, {function: dict(known) for function, known in history.shapes.items()}
+        run = self._run
         tasks = [
             task
             for task in run.tasks.values()
@@ -240,15 +253,18 @@ class Collector:
         }
         for id_ in dependencies_first(needed):
             shapes[id_] = shape_of(self._as_asked(run.tasks[id_]), shapes)
-        # Of equal calls, one that is unfinished comes last and counts.
-        for task in sorted(tasks, key=lambda task: not has_finished(task)):
-            known, shape = found.setdefault(task.type, {}), shapes[task.id]
-            if task.id in settled:
-                # If its inputs give other values next time, that is a new call.
-                known.pop(shape, None)
-            elif has_passed or was_claimed(task):
-                known[shape] = not has_finished(task)
-        return {function: known for function, known in found.items() if known}
+        equal = defaultdict(list)
+        for task in tasks:
+            equal[task.type, shapes[task.id]].append(task)
+        found = defaultdict(
+            Counter[str], {function: known.copy() for function, known in history.shapes.items()}
+        )
+        for (function, shape), same in equal.items():
+            # A settled call does not count: if its inputs give other values next time, that is a new call.
+            left = [task for task in same if task.id not in settled]
+            most = len(left) if has_passed else max(found[function][shape], sum(map(was_claimed, left)))
+            found[function][shape] = min(len(left), most)
+        return {function: +known for function, known in found.items() if known.total()}
 
 
 def _inputs(task: StoredTask) -> set[str]:

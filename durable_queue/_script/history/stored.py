@@ -1,6 +1,7 @@
 """The history of a run, and its stored form."""
 
 import json
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, Self
 
@@ -67,11 +68,13 @@ class History:
 
     Attributes:
         calls: oldest first.
-        shapes: by function and shape, whether another call that a start has stored is still unfinished.
+        shapes: by function and shape, how many calls a start has stored that are not settled.
+        owed: by function, how many calls with an effect are unfinished.
     """
 
     calls: list[EarlierCall] = attrs.Factory(list)
-    shapes: dict[str, dict[str, bool]] = attrs.Factory(dict)
+    shapes: dict[str, Counter[str]] = attrs.Factory(dict)
+    owed: Counter[str] = attrs.Factory(Counter)
 
     def __bool__(self) -> bool:
         return bool(self.calls or self.shapes)
@@ -87,7 +90,8 @@ class History:
             fields["task"] = StoredTask.from_texts(*fields["task"])
             fields["made"] = [StoredTask.from_texts(*texts) for texts in fields.get("made", ())]
             fields["inputs"] = {id_: results[index] for id_, index in fields.get("inputs", {}).items()}
-        return cls([EarlierCall(**fields) for fields in data["calls"]], data["shapes"])
+        shapes = {function: Counter(numbers) for function, numbers in data["shapes"].items()}
+        return cls([EarlierCall(**fields) for fields in data["calls"]], shapes, Counter(data["owed"]))
 
     async def write(self, tx: Transaction, metadata: Mapping[str, str]) -> list[str]:
         """Store it in new tasks, and return their ids. They are held and not ended, so no purge deletes them."""
@@ -118,5 +122,5 @@ class History:
                 id_: results.setdefault(one, len(results)) for id_, one in call.inputs.items()
             }
             calls.append({name: value for name, value in fields.items() if value})
-        data = {"calls": calls, "results": list(results), "shapes": self.shapes}
+        data = {"calls": calls, "results": list(results), "shapes": self.shapes, "owed": self.owed}
         return json.dumps(data, separators=(",", ":"))

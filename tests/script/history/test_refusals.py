@@ -68,6 +68,28 @@ def test_another_result_of_a_cached_input_is_refused(store):
     assert world.taken() == ["file"]
 
 
+def test_an_unfinished_twin_does_not_make_two_calls_known():
+    """S30.5."""
+    (file := Path("file")).write_text("a")
+    calls = [post.bind("a", size.bind(file).output) for _ in range(2)]
+    world.hooks["post a"] = lambda: world.calls.count("post a") == 2 and world.broken.add("post a")
+    fail(calls, "run.db")
+    file.write_text("longer")
+
+    with pytest.raises(QueueStateError, match="1 new call of post"):
+        run(calls, "run.db")
+    assert world.taken() == ["file"]
+
+
+def test_a_join_of_other_rows_is_no_dropped_call(store, capsys):
+    """S30.19."""
+    for words in "ab", "abc":
+        fail([join.bind([upper.bind(word).output for word in words])], store, "b")
+
+    run([join.bind([upper.bind(word).output for word in "abc"])], store)
+    assert "left out" not in capsys.readouterr().err
+
+
 def test_a_new_call_is_refused_when_it_comes_behind_a_new_stage(store):
     """S30.5."""
     fail([join.bind(["a"]), post.bind("b", 1)], store, "post b")

@@ -195,12 +195,13 @@ def trees(stage: Stage) -> bool:
 
 
 def scripts(stage: Stage) -> bool:
-    """Kill scripts at each write: with cached functions, a list, batches, `run_each`, and payments and mails."""
+    """Kill scripts at each write: with cached functions, a list, batches, `run_each`, payments, mails and edits."""
     python = sys.executable, "-m"
     has_passed = stage.command(*python, "tests.stress.torture.script_sweep")
     has_passed &= stage.command(*python, "tests.stress.torture.script_list_sweep")
     has_passed &= stage.command(*python, "tests.stress.torture.script_batch_sweep")
     has_passed &= stage.command(*python, "tests.stress.torture.script_each_sweep")
+    has_passed &= stage.command(*python, "tests.generated.second_runs.story", str(stage.seed), "60")
     return stage.command(*python, "tests.stress.torture.script_payments_sweep") and has_passed
 
 
