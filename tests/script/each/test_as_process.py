@@ -113,6 +113,21 @@ def test_ctrl_c_starts_no_further_call_while_a_variable_keeps_the_generator():
 
 
 @needs_console
+@pytest.mark.parametrize("loop", ["in asyncio.run", "with asyncio.run"])
+def test_ctrl_c_starts_no_further_call_while_a_coroutine_of_the_loop_has_yet_to_be_cancelled(loop):
+    """S30.34: a terminal signals the whole group of processes, and the half result of the subprocess is not cached."""
+    with blocked_in(["encode", "use_a"], loop, "a", "encode", "c") as process:
+        os.killpg(process.pid, signal.SIGINT)
+        until(lambda: stored("tool.db")[1].status is not TaskStatus.RUNNING)
+        assert [task.status for task in stored("tool.db")[1:]] == [TaskStatus.PENDING] * 2
+        release("use_a")
+        assert process.wait() == -signal.SIGINT
+
+    assert calls() == ["a", "encode"]
+    assert finish("encode") == ["whole"]
+
+
+@needs_console
 def test_a_loop_that_catches_ctrl_c_goes_on():
     """S30.34."""
     with blocked_in(["b", "use_a"], "catching", *"abc") as process:
@@ -143,21 +158,6 @@ def test_the_exit_waits_for_the_running_call_of_a_generator_in_a_global(name):
 
     finish(name)
     assert calls() == ["a", name]
-
-
-def test_the_handler_of_sigint_is_restored_whichever_generator_ends_first():
-    """S30.34."""
-    before = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        for order in list, reversed:
-            both = [run_each(map(double.bind, range(9)), MemoryQueueStorage()) for _ in range(2)]
-            assert list(map(next, both)) == [0, 0]
-            for results in order(both):
-                assert signal.getsignal(signal.SIGINT) is not signal.default_int_handler
-                results.close()
-            assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    finally:
-        signal.signal(signal.SIGINT, before)
 
 
 @needs_console

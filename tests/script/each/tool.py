@@ -1,5 +1,6 @@
 """A script with `run_each`, whose calls and whose loop wait for files. The first argument says how it loops."""
 
+import asyncio
 import os
 import sys
 
@@ -23,10 +24,20 @@ def use(result):
     note(f"use_{result}")
 
 
+async def use_all(results):
+    for result in results:
+        use(result)
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "plain":
         for result in results():
             use(result)
+    elif sys.argv[1] == "in asyncio.run":
+        asyncio.run(use_all(results()))
+    elif sys.argv[1] == "with asyncio.run":
+        for result in results():
+            asyncio.run(use_all([result]))
     elif sys.argv[1] == "catching":
         for result in results():
             try:
