@@ -4,5 +4,6 @@ A *row* is one item of the iterable. A *chunk* is the rows that are read togethe
 
 The code begins in `stream`, which has the generator. `beginning` empties the storage. `reading` takes the rows from the
 iterable, and `fitness` says which functions it refuses. `window` finds the outcome of each row, in the cache or through
-a task. `chunks` stores those tasks, and deletes them again. `ctrl_c` sees a Ctrl+C in the caller's loop.
+a task. `chunks` stores those tasks, and deletes them again. `ctrl_c` sees a Ctrl+C in the caller's loop. `zipping`
+refuses an iterable that the caller reads too.
 """

@@ -37,6 +37,7 @@ from durable_queue import (
     TaskStatus,
     batched,
     run,
+    run_each,
     task,
     testing,
 )
@@ -312,6 +313,11 @@ def scripts(urls: list[str]) -> None:
     assert_type(run([fetch.bind(url) for url in urls], "run.db"), list[Page])
     assert_type(run([fetch.bind(url).output_or(None) for url in urls], "run.db"), list[Page | None])
     run(crawl, "run.db")  # error
+    assert_type(next(run_each(map(fetch.bind, urls), "run.db")), Page)
+    assert_type(next(run_each(((url, fetch.bind(url)) for url in urls), "run.db")), tuple[str, Page])
+    assert_type(next(run_each(enumerate(map(fetch.bind, urls)), "run.db")), tuple[int, Page])
+    tolerant = [(url, fetch.bind(url).output_or(None)) for url in urls]
+    assert_type(next(run_each(tolerant, "run.db")), tuple[str, Page | None])
 
 
 def endless_retries() -> None:
