@@ -4,7 +4,7 @@ import functools
 import os
 from collections.abc import Sequence
 from functools import partial
-from itertools import pairwise
+from itertools import batched, pairwise
 
 from durable_queue._cache.by_value import KnownResult, known_result
 from durable_queue._cache.cache import Cache
@@ -14,6 +14,12 @@ from durable_queue._cache.lookups import Lookups, leading_results, may_have_file
 from durable_queue._core.engine.simulation import stand_in_for
 from durable_queue._core.model.tasks import StoredTask
 
+ENOUGH_TEXT = 2 * 2**20
+"""The search for hits ends once their results have more characters than this."""
+
+_READ_TOGETHER = 32
+"""A storage does not tell the size of an entry before it is read, so only this many are read at once."""
+
 
 async def known_results(
     cache: Cache, drafts: Sequence[StoredTask], *, is_idle: bool
@@ -21,6 +27,7 @@ async def known_results(
     """Return by id the results of the hits among some tasks that are not stored. Nothing is written.
 
     A hit that would change its entry is left out. So is a hit with files, unless all work before it is done.
+    If the results have more than `ENOUGH_TEXT`, the tasks after the last hit may not have been looked up.
 
     Args:
         cache: that of the queue.
@@ -32,7 +39,6 @@ async def known_results(
     firsts = {task.type: index for index, task in reversed(list(enumerate(drafts)))}
     with_stand_in = {name for name in firsts if stand_in_for(types[name], lookups.clock)}
     plain = [task for task in drafts if not (task.type in with_stand_in or task.takes_outputs)]
-    known = await lookups.by_value.known_results(plain)
     # Among these drafts, `may_hit_by_call` depends on the function alone.
     functions = {
         name
@@ -40,14 +46,27 @@ async def known_results(
         if cache.hits.may_hit_by_call(task, None)
     }
     candidates = {task.id for task in plain if task.type in functions}
+    with_cache_by = {task.id for task in plain if types[task.type].cache_by}
     # The globals of a function are taken at the turn of its first call, so each first call begins a new part.
     starts = {index for name, index in firsts.items() if not lookups.functions.has_taken(types[name])}
+    known: dict[str, KnownResult] = {}
+    size = 0
     for start, end in pairwise(sorted({0, *starts, len(drafts)})):
         part = drafts[start:end]
         calls = _calls_with_turn(
             lookups, [task for task in part if task.id in candidates], part[0] if is_idle else None
         )
-        is_idle = await _add_known_results(lookups, part, calls, known, is_idle=is_idle)
+        if lookups.drop_outdated(calls.values()):
+            calls = {}
+        for some in batched(part, _READ_TOGETHER, strict=False):
+            if by_value := [task for task in some if task.id in with_cache_by]:
+                known |= await lookups.by_value.known_results(by_value)
+            # They are taken out of `calls`, because a call keeps all the results of its entry in memory.
+            their_calls = {task.id: calls.pop(task.id) for task in some if task.id in calls}
+            is_idle = await _add_known_results(lookups, some, their_calls, known, is_idle=is_idle)
+            size += sum([known[task.id].size for task in some if task.id in known])
+            if size > ENOUGH_TEXT:
+                return known
     return known
 
 
@@ -80,8 +99,6 @@ async def _add_known_results(
     """Add the hits among the calls of some drafts to `known`, and return whether all their work is done."""
     if calls:
         await lookups.read_entries(list(calls.values()))
-    if lookups.drop_outdated(calls.values()):
-        return False
     likely = [call for call in calls.values() if not call.has_missed]
     with_files = {call.task.id: call for call in likely if may_have_files(call)}
     results = await _latest_results(

@@ -1,4 +1,4 @@
-"""Ctrl+C where other code handles it too: `asyncio.run` around a script, and whatever the loop over `run_each` calls."""
+"""Ctrl+C where other code handles it too: `asyncio.run` around a script, and the code in the loop over `run_each`."""
 
 import asyncio
 import signal

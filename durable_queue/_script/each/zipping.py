@@ -36,7 +36,7 @@ def refusing_shared_rows(items: Iterator[object]) -> Iterator[None]:
 
 
 def _behind(reader: object) -> dict[int, object]:
-    """Return by id an iterator and those that it may read. The buffer of `tee` is no iterator, so the search ends there."""
+    """Return by id an iterator and those that it may read. The search ends at the buffer of `tee`, which is none."""
     found, left = {}, [reader]
     while left:
         if id(one := left.pop()) not in found and hasattr(type(one), "__next__"):
