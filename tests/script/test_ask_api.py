@@ -180,6 +180,70 @@ def test_no_row_is_paid_for_twice_unless_a_kill_finds_it_in_flight(desk):
     assert desk.run(says="asking\n") == ["last"]
 
 
+def with_file(desk, content):
+    """Run the tool on a file, with an earlier output in its place. Return its status and its stderr."""
+    (desk.path / "reviews.csv").write_bytes(content)
+    (desk.path / "answers.csv").write_text("old")
+    with desk.started() as process:
+        _, said = process.communicate()
+    return process.returncode, said
+
+
+def output_of(desk):
+    return (desk.path / "answers.csv").read_text("utf-8-sig")
+
+
+@pytest.mark.parametrize(
+    ("content", "output"),
+    [
+        (b"text,,\nGood,first,second\n", "text,,,answer,error\nGood,first,second,{},\n"),
+        (b"\n,\nId, Text \n\n1,Good\n,\n \n", "Id,Text ,answer,error\n1,Good,{},\n"),
+        (b'id, text\n1, "Good"\n', "id,text,answer,error\n1,Good,{},\n"),
+        (b"id,text\n1,\n2,Good\n", "id,text,answer,error\n1,,,no text\n2,Good,{},\n"),
+    ],
+    ids=["no headings", "letter case and empty rows", "spaces", "no text"],
+)
+def test_a_file_as_people_save_it_is_written_whole(desk, content, output):
+    assert with_file(desk, content) == (0, "")
+    assert output_of(desk) == output.format(answer_to("small", f"{QUESTION} Good"))
+    assert desk.api.texts() == ["Good"]
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (b"text\nGood\nBroke at once, sadly\n", "Line 3 has 2 cells, not 1"),
+        (b"id,text\n1,Good\nBad\n", "Line 3 has 1 cells, not 2"),
+        (b"text,answer,error\nGood,,no answer yet\n", 'column "answer" or "error" already'),
+        (b"id;text\n1;Good\n", "commas between its cells. It is: ['id;text']"),
+        (b"text,Text\nGood,Bad\n", 'one heading "text"'),
+        (b"", 'one heading "text"'),
+        (b'text\n"Good\nBad\n', "quotes in pairs: unexpected end of data"),
+        (b"text\nTr\xe8s bon\n", "must be UTF-8"),
+    ],
+)
+def test_an_unclear_file_is_refused_before_any_request(desk, content, cause):
+    status, said = with_file(desk, content)
+
+    assert (status, desk.api.requests, output_of(desk)) == (1, [], "old")
+    assert cause in said
+
+
+def test_the_source_is_refused_as_the_target(desk):
+    (desk.path / "answers.csv").hardlink_to(desk.path / "reviews.csv")
+    with desk.started(1) as process:
+        assert process.communicate() == ("", "The target must be another file than the source.\n")
+    assert desk.api.requests == []
+
+
+def test_an_answer_that_cannot_be_written_leaves_the_last_output(desk):
+    desk.edit('"w", encoding="utf-8-sig"', '"w", encoding="ascii"')
+    status, said = with_file(desk, "text\nGood\nTrès bon\n".encode())
+
+    assert (status, output_of(desk)) == (1, "old")
+    assert "UnicodeEncodeError" in said
+
+
 def test_a_quota_loses_no_row_and_costs_one_refusal_a_slot(desk):
     """S14.16, S30.1."""
     desk.save([f"row {number}" for number in range(300)])
