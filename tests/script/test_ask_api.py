@@ -198,7 +198,7 @@ def output_of(desk):
     [
         (b"text,,\nGood,first,second\n", "text,,,answer,error\nGood,first,second,{},\n"),
         (b"\n,\nId, Text \n\n1,Good\n,\n \n", "Id,Text ,answer,error\n1,Good,{},\n"),
-        (b'id, text\n1, "Good"\n', "id,text,answer,error\n1,Good,{},\n"),
+        (b'id, text\n1, "Good "\n', "id,text,answer,error\n1,Good ,{},\n"),
         (b"id,text\n1,\n2,Good\n", "id,text,answer,error\n1,,,no text\n2,Good,{},\n"),
     ],
     ids=["no headings", "letter case and empty rows", "spaces", "no text"],
