@@ -17,7 +17,7 @@ from durable_queue._core.model.tasks import StoredTask
 ENOUGH_TEXT = 2 * 2**20
 """The search for hits ends once their results have more characters than this."""
 
-_READ_TOGETHER = 32
+_READ_TOGETHER = 64
 """A storage does not tell the size of an entry before it is read, so only this many are read at once."""
 
 

@@ -213,12 +213,18 @@ class CatchUp:
 
     # What to say at the end
 
-    def dropped(self, run: StoredRun) -> Counter[str]:
+    def dropped(self, run: StoredRun) -> dict[str, int]:
         """Return by function how many more calls the earlier starts have left unfinished than this start has made."""
         finished, unfinished = count_effects(
             run, {id_ for id_, call in self._calls.items() if call and call.has_finished}
         )
-        return self._history.owed - finished - unfinished
+        types, dropped = self._internals.registry.types, self._history.owed - finished - unfinished
+        # A call with `cache=` only computes a result, which nobody wants any more.
+        return {
+            name: n
+            for name, n in dropped.items()
+            if name not in types or not types[name].cache or types[name].cache_by
+        }
 
     def resumed_parents(self) -> list[str]:
         """Return the functions whose stored calls this start has taken in place of calling them."""

@@ -29,9 +29,8 @@ def is_protected(call: EarlierCall, run: StoredRun) -> bool:
 
 
 def count_effects(run: StoredRun, done_before: Container[str]) -> tuple[Counter[str], Counter[str]]:
-    """Return by function how many calls with an effect a start has finished itself, and how many it has left."""
-    tasks = [one for one in run.tasks.values() if one is not run.root and run.may_have_effect(one)]
-    own = [task for task in tasks if not (task.skipped or task.id in done_before)]
+    """Return by function how many calls a start has finished itself, and how many it has left."""
+    own = [task for task in run.tasks.values() if task is not run.root and task.id not in done_before]
     finished = Counter(task.type for task in own if has_finished(task))
     return finished, Counter(task.type for task in own) - finished
 

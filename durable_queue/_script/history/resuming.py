@@ -82,6 +82,9 @@ async def resume(
     takes_key = task.key is None and task.idempotency_key is None
     task = with_own_entry(task, call=number, has_kept_key=takes_key)
     task = changed(task, started_at=earlier.started_at or tx.now, attempts_reset=True)
+    if not earlier.status.is_terminal:
+        # By this count, an item that keeps killing the script ends up in a batch of its own.
+        task = changed(task, interruptions=earlier.interruptions)
     if takes_key:
         task = changed(task, idempotency_key=call.key)
     if call.has_finished or call.made:

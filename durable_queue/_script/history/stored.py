@@ -69,7 +69,7 @@ class History:
     Attributes:
         calls: oldest first.
         shapes: by function and shape, how many calls a start has stored that are not settled.
-        owed: by function, how many calls with an effect are unfinished.
+        owed: by function, how many calls are unfinished.
     """
 
     calls: list[EarlierCall] = attrs.Factory(list)

@@ -90,6 +90,15 @@ def test_a_join_of_other_rows_is_no_dropped_call(store, capsys):
     assert "left out" not in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("option", ["cache=True", "cache_by=lambda row: row"])
+def test_a_call_that_the_cache_answers_is_no_dropped_call(edited, option):
+    """S30.19."""
+    source = STAMPED.format(options="", name="send", stamp="''").replace('"abc"', '"bb"')
+    fail(edited.load(source).f.bind(), edited.storage, "b")
+
+    assert edited(source.replace("@task()", f"@task({option})"))[1:3] == (1, [])
+
+
 def test_a_new_call_is_refused_when_it_comes_behind_a_new_stage(store):
     """S30.5."""
     fail([join.bind(["a"]), post.bind("b", 1)], store, "post b")
