@@ -524,6 +524,16 @@ class SqliteQueueStorage(QueueStorage):
         instant = to_micros(check_instant(not_after, "not_after"))
         return await self._consume("purge_entries", entry_rows.purge, instant, limit)
 
+    async def list_entries(
+        self, after: tuple[datetime, str], limit: int
+    ) -> Sequence[tuple[datetime, str, int]] | None:
+        """Return the instant, the name and the length of the next entries, the oldest first."""
+        return await self._run("list_entries", entry_rows.list_after, to_micros(after[0]), after[1], limit)
+
+    async def delete_entries(self, names: Collection[str]) -> None:
+        """Delete the entries among these names."""
+        await self._consume("delete_entries", entry_rows.delete, frozenset(names))
+
     async def get_limit_notes(self) -> dict[str, str]:
         """Return the notes about rates and pauses, by name; one that cannot be read is absent."""
         return await self._run("get_limit_notes", reading.get_limit_notes)

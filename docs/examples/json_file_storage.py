@@ -241,6 +241,19 @@ class AtomicJsonFileStorage(JsonFileStorage):
         check_limit(limit)
         return await self._write(change)
 
+    async def list_entries(self, after: tuple[datetime, str], limit: int) -> list[tuple[datetime, str, int]]:
+        rows = sorted(
+            (one.stored_at, one.name, len(one.text)) for one in (await self._read()).entries.values()
+        )
+        return [row for row in rows if row[:2] > after][:limit]
+
+    async def delete_entries(self, names: Collection[str]) -> None:
+        def change(contents: Contents) -> None:
+            for name in names:
+                contents.entries.pop(name, None)
+
+        await self._write(change)
+
 
 class SharedJsonFileStorage(AtomicJsonFileStorage):
     """Lets several processes open the file, and only one of them run tasks."""

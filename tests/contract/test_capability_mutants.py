@@ -226,6 +226,18 @@ class PurgesAllEntriesAtOnce(ForwardingStorage):
         return await super().purge_entries(not_after, limit * 1000)
 
 
+@fails("test_entries_are_listed_by_age_and_name")
+class SkipsTheRestOfAnInstant(ForwardingStorage):
+    async def list_entries(self, after, limit):
+        return await super().list_entries((after[0], "z"), limit)
+
+
+@fails("test_entries_are_deleted_by_name")
+class DeletesOneEntry(ForwardingStorage):
+    async def delete_entries(self, names):
+        await super().delete_entries(list(names)[:1])
+
+
 @fails("test_an_entry_without_a_current_key_is_left_out")
 class StoresEntriesWithAnyKey(ForwardingStorage):
     async def apply(self, changes):

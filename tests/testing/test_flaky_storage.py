@@ -34,6 +34,7 @@ def test_every_method_of_a_storage_is_known():
         "save_steps",
         "forget_steps",
         "purge_entries",
+        "delete_entries",
         "set_keys_in_use",
         "rewrite_results",
     } == WRITES

@@ -86,7 +86,12 @@ _LATER_FIELDS = {
 
 _LATER_MEMBERS = {
     ("durable_queue._core.storage.changes", "Change"): ("SetLimitNotes",),
-    ("durable_queue.testing._flaky_storage", "OPERATIONS"): ("get_limit_notes",),
+    ("durable_queue.testing._flaky_storage", "OPERATIONS"): (
+        "get_limit_notes",
+        "list_entries",
+        "delete_entries",
+    ),
+    ("durable_queue.testing._flaky_storage", "WRITES"): ("delete_entries",),
 }
 """The members that a public union or set has gained since 0.9.0, by the module that defines it and its name."""
 

@@ -616,6 +616,26 @@ class QueueStorage(ABC):
         check_limit(limit)
         return 0
 
+    async def list_entries(
+        self,
+        after: tuple[datetime, str],  # noqa: ARG002
+        limit: int,  # noqa: ARG002
+    ) -> Sequence[tuple[datetime, str, int]] | None:
+        """Return `stored_at`, the name and the length of the text of the next entries, sorted by the first two.
+
+        The default returns None, which means that the storage cannot list its entries. `DurableQueue.purge` then keeps
+        all of them unless it has ``cache=True``, and `DurableQueue.reencrypt` is refused.
+
+        Args:
+            after: a `stored_at` and a name. Only the entries that sort after this pair are listed.
+            limit: the most entries to list.
+        """
+        return None
+
+    async def delete_entries(self, names: Collection[str]) -> None:
+        """Delete the entries among these names. Only the consumer calls it, and only if `list_entries` works."""
+        raise NotImplementedError(f"{type(self).__name__} does not override delete_entries")
+
     # Capability.LIMIT_NOTES
 
     async def get_limit_notes(self) -> dict[str, str]:
