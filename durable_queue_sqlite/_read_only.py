@@ -12,11 +12,9 @@ import attrs
 
 from durable_queue.errors import StorageError
 from durable_queue.storage import Survey
-from durable_queue.tasks import to_micros
 from durable_queue_sqlite._file import opening
 from durable_queue_sqlite._file.integrity import find_damage
 from durable_queue_sqlite._session import Session, set_busy_timeout
-from durable_queue_sqlite._sql import queries
 from durable_queue_sqlite._sql import statements as sql
 from durable_queue_sqlite._sql.schema import MIGRATIONS, check_identity, is_shared, migrate, with_prefix
 from durable_queue_sqlite._storage import SqliteQueueStorage
@@ -84,10 +82,6 @@ class ReadOnlySqliteStorage(SqliteQueueStorage):
     async def survey(self, now: datetime) -> Survey:
         """Count the unfinished records; the warning is about the SQLite of this process, whoever writes."""
         return attrs.evolve(await super().survey(now), warning=opening.warning())
-
-    async def _has_entries(self, not_after: datetime) -> bool:
-        values = (to_micros(not_after),)
-        return bool(await self._run("has_entries", lambda session: session.fetch(queries.ANY_ENTRY, values)))
 
     async def acquire_consumer(self) -> None:
         """Raise StorageError."""

@@ -131,7 +131,6 @@ lazy from durable_queue._core.engine.methods.operations import (
 )
 lazy from durable_queue._core.engine.methods.schedules import call_of, schedule_function, terms_of
 lazy from durable_queue._core.engine.methods.situation import Explain, ExplainGroup, explain_with
-lazy from durable_queue._core.engine.notices import REENCRYPT_FORGETS_CALLS
 lazy from durable_queue._core.functions.recurring import Recurring, checked_schedules
 lazy from durable_queue._core.model.adaptive import AdaptiveConcurrency, ConcurrencyDecision
 lazy from durable_queue._core.model.events import QueueEvent
@@ -1487,6 +1486,7 @@ class DurableQueue(QueueBase):
         *,
         statuses: Collection[TaskStatus | str] = frozenset({TaskStatus.COMPLETED}),
         older_than: Duration | datetime | None = None,
+        cache: bool = False,
     ) -> int:
         """Delete tasks that have ended, except those that an unfinished task depends on. It works in batches.
 
@@ -1499,8 +1499,9 @@ class DurableQueue(QueueBase):
         Args:
             statuses: the statuses of the tasks to delete: completed, failed or cancelled.
             older_than: deletes only the tasks that ended this long ago, or before this `datetime`. If completed tasks
-                are deleted, the entries of the cache of that age are deleted too, so `cache_by` forgets those calls.
-                The log warns of that. The queue's `retention` keeps the entries.
+                are deleted, the cached results of that age are deleted too, except those of `cache_by`.
+            cache: deletes every cached result of that age, or all of them without `older_than`, whatever the statuses
+                are. `cache_by` then forgets those calls, so an equal call runs again.
 
         Returns:
             How many tasks were deleted.
@@ -1509,9 +1510,12 @@ class DurableQueue(QueueBase):
             ValueError: one of the statuses is that of an unfinished task.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
-        not_after = instant_before(self._engine.clock.now(), older_than, "older_than")
+        now = self._engine.clock.now()
+        not_after = instant_before(now, older_than, "older_than")
         statuses = purgeable(statuses)
-        return await self._call(Purge(statuses, not_after)) if statuses else 0
+        check_kind(cache, bool, "cache", "True or False")
+        purge = Purge(statuses, not_after, cache_not_after=(not_after or now) if cache else None)
+        return await self._call(purge) if statuses or cache else 0
 
     async def forget(self, calls: Call[Any] | Iterable[Call[Any]]) -> int:
         """Remove the cached results of some calls, so that the next equal call runs and is cached again.
@@ -1538,27 +1542,24 @@ class DurableQueue(QueueBase):
     async def reencrypt(self) -> int:
         """Encrypt everything that is stored with the newest key, so that you can drop the older keys.
 
-        Records that were not encrypted are included. The work is done in batches, and tasks run in between. It is safe
-        to kill the program and call this again. From the first batch on, a program without the newest key cannot
-        enqueue. The old texts stay in the free pages of a SQLite file until `SqliteQueueStorage.compact`.
-
-        All entries of the cache are deleted, so `cache_by` forgets which calls have completed.
+        Cached results and records that were not encrypted are included. The work is done in batches, and tasks run in
+        between. It is safe to kill the program and call this again. From the first batch on, a program without the
+        newest key cannot enqueue.
+        The old texts stay in the free pages of a SQLite file until `SqliteQueueStorage.compact`.
 
         Returns:
             How many tasks were rewritten.
 
         Raises:
             QueueStateError: the queue has no `encryption`.
-            EncryptionError: this queue lacks a key that is in use, or the consumer has a different newest key.
+            EncryptionError: this queue lacks a key that is in use, or the consumer has a different newest key. Or
+                the storage has a cache, but no `QueueStorage.list_entries`.
             DecryptionError: some texts could not be rewritten, so the older keys are still needed. All other texts have
                 been rewritten.
             QueueInUseError: another queue consumes the storage, and has not taken the request.
         """
         if self._engine.encrypting.layer is None:
             raise QueueStateError("this queue has no keys; make it with encryption=Keys([newest, *older])")
-        for task_type in self._engine.registry.types.values():
-            if task_type.cache_by is not None:
-                task_type.notices.warn(REENCRYPT_FORGETS_CALLS)
         return await self._call(Reencrypt(self._engine.encrypting.layer.key_ids[0]))
 
     def preview(self) -> Preview:

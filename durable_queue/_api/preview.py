@@ -102,6 +102,7 @@ class Preview:
         *,
         statuses: Collection[TaskStatus | str] = frozenset({TaskStatus.COMPLETED}),
         older_than: Duration | datetime | None = None,
+        cache: bool = False,  # noqa: ARG002 - cached results are not counted
     ) -> int:
         """See `DurableQueue.purge`."""
         not_after, total = instant_before(self._tx.now, older_than, "older_than"), 0

@@ -18,12 +18,12 @@ from typing import Any, NamedTuple
 
 from durable_queue._cache.calls import BY_VALUE, IdentifiedCall, identify
 from durable_queue._cache.entries import Result, results_in, text_of
-from durable_queue._cache.sentences import EARLIER_VERSIONS_COUNT, HAS_NEW_TASKS, PURGE_FORGETS_CALLS
+from durable_queue._cache.sentences import EARLIER_VERSIONS_COUNT, HAS_NEW_TASKS
 from durable_queue._core.engine.registry.registry import Registry
 from durable_queue._core.errors import DecryptionError, PayloadError, TaskNotFoundError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.model.templates import Results
-from durable_queue._core.rules.forgetting import EMPTY, UnderEveryKey
+from durable_queue._core.rules.forgetting import EMPTY
 from durable_queue._core.rules.outcomes import Completed
 from durable_queue._core.rules.outputs import argument_results
 from durable_queue._core.rules.transaction import Transaction
@@ -164,17 +164,11 @@ class ByValue:
         """Warn that a call gets no entry, because it has spawned or returned outputs."""
         self._registry.types[task.type].notices.warn(HAS_NEW_TASKS)
 
-    def warn_of_purge(self) -> None:
-        """Warn each function with `cache_by` that old entries were deleted. An entry does not tell its function."""
-        for task_type in list(self._registry.types.values()):
-            if task_type.cache_by is not None:
-                task_type.notices.warn(PURGE_FORGETS_CALLS)
-
     async def _entries(self, calls: Collection[IdentifiedCall]) -> dict[str, CacheEntry]:
         """Return the entry that counts for each call, by the call's name. It may be that of an earlier version."""
 
         async def read(names: Iterable[str]) -> dict[str, CacheEntry]:
-            stored = await self._storage.get_entries(UnderEveryKey(names))
+            stored = await self._storage.get_entries(set(names))
             return {name: entry for name, entry in stored.items() if entry.text != EMPTY}
 
         types, found = self._registry.types, {}

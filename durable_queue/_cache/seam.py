@@ -26,7 +26,3 @@ class EngineCache(Cache):
             await by_value.remember(tx, task)
         elif await by_value.call_of_finished(tx, task):
             by_value.warn_of_new_tasks(task)
-
-    def note_purge(self) -> None:
-        """Warn the functions with `cache_by` that old entries were deleted."""
-        self.lookups.by_value.warn_of_purge()

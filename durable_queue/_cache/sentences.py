@@ -127,12 +127,6 @@ EARLIER_VERSIONS_COUNT = Notice(
     "if they are meant to run again, let cache_by return another value",
 )
 
-PURGE_FORGETS_CALLS = Notice(
-    "purge",
-    "purge has deleted the cached results of that age. If any of them belonged to {}, which has cache_by, an equal "
-    "call runs again; to keep such results, delete completed tasks with retention= instead",
-)
-
 
 def settings_have_changed(names: Sequence[str]) -> Notice:
     """For settings that the program has changed while a call ran."""

@@ -2,7 +2,8 @@
 
 The code begins in `_storage`, the wrapper that encrypts writes and decrypts reads. `_records` says which parts of a
 task are encrypted, and `_cipher` encrypts one text. `_agreement` chooses the key, and `_rotation` replaces old keys.
-`_seam` is what the engine sees. A program without the extra needs only `envelope` and `key_text` of the core.
+`_entries` has the stored form of the cache, and `_seam` is what the engine sees. A program without the extra needs only
+`envelope` and `key_text` of the core.
 """
 
 try:

@@ -17,7 +17,7 @@ from durable_queue._core.util.json_text import JsonText
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-_NONCE_BYTES = 12
+_NONCE_BYTES, _TAG_BYTES = 12, 16
 _DATA_AT = len(BEGINNING) + KEY_ID_LENGTH + 1
 
 
@@ -34,7 +34,7 @@ def step_place(task_id: str, name: str) -> Place:
 
 
 def entry_place(name: str) -> Place:
-    """Return the place of an entry of the cache, by the name that the queue knows."""
+    """Return the place of an entry of the cache."""
     return Place("entry", name)
 
 
@@ -51,12 +51,12 @@ class Cipher:
         self, keys: Mapping[str, bytes], key_id: str | None = None, accepts_plain: bool = True
     ) -> None:
         self.accepts_plain = accepts_plain
-        self._keys = keys
+        self.keys = keys
         self.key_ids = list(keys)
         self.key_id = key_id or self.key_ids[0]
 
     def __reduce__(self) -> tuple[object, ...]:
-        return Cipher, (self._keys, self.key_id, self.accepts_plain)
+        return Cipher, (self.keys, self.key_id, self.accepts_plain)
 
     @classmethod
     def from_secrets(cls, secrets: Iterable[bytes]) -> Cipher:
@@ -66,17 +66,17 @@ class Cipher:
     def using(self, key_id: str, *, accepts_plain: bool = True) -> Cipher:
         """Return the cipher that encrypts with another of these keys."""
         is_same = (key_id, accepts_plain) == (self.key_id, self.accepts_plain)
-        return self if is_same else Cipher(self._keys, key_id, accepts_plain)
+        return self if is_same else Cipher(self.keys, key_id, accepts_plain)
 
     def for_marker(self, task_type: str, idempotency_key: str) -> MarkerCipher:
         """Return the cipher of one marker. Its keys open nothing else, so it may be sent to a cluster."""
         place = Place("marker", f"{task_type}\0{idempotency_key}")
-        keys = {key_id: _derived(key, "\0".join(place)) for key_id, key in self._keys.items()}
+        keys = {key_id: _derived(key, "\0".join(place)) for key_id, key in self.keys.items()}
         return MarkerCipher(Cipher(keys, self.key_id, self.accepts_plain), place)
 
     def digest(self, place: Place) -> str:
         """Return a name for a place that cannot be computed without the key that encrypts."""
-        return _derived(self._keys[self.key_id], "\0".join(("name", *place))).hex()
+        return _derived(self.keys[self.key_id], "\0".join(("name", *place))).hex()
 
     def encrypt(self, text: str, place: Place, readable: Mapping[str, Any] | None = None) -> JsonText:
         """Return the stored form of a text; `readable` has keys that stand beside it, and are bound to it too."""
@@ -93,7 +93,7 @@ class Cipher:
             DecryptionError: its key is not among these, or it is not what was stored at this place.
         """
         key_id = key_id_of(stored)
-        if key_id is not None and key_id not in self._keys and _is_key_id(key_id):
+        if key_id is not None and key_id not in self.keys and _is_key_id(key_id):
             raise DecryptionError(
                 f"its {place.field} names the key {key_id}, and this program has only {', '.join(self.key_ids)}"
             )
@@ -106,12 +106,28 @@ class Cipher:
             raise DecryptionError(f"its {place.field} was altered, or moved there from elsewhere") from None
         return JsonText(text.decode("utf-8", "surrogatepass"))
 
+    def unchecked(self, stored: str) -> str:
+        """Return an encrypted text whose place is unknown. It may have been altered, so it must not be taken for data.
+
+        Raises:
+            DecryptionError: its key is not among these, or it has not the form of an encrypted text.
+        """
+        from cryptography.hazmat.primitives import ciphers  # noqa: PLC0415 - see `_algorithms`
+
+        try:
+            data = binascii.a2b_base64(stored[_DATA_AT : stored.index('"', _DATA_AT)], strict_mode=True)
+            algorithm = ciphers.algorithms.AES(self.keys[key_id_of(stored) or ""])
+            decryptor = ciphers.Cipher(algorithm, ciphers.modes.GCM(data[:_NONCE_BYTES])).decryptor()
+        except KeyError, ValueError:
+            raise DecryptionError("it was altered") from None
+        return decryptor.update(data[_NONCE_BYTES:-_TAG_BYTES]).decode(errors="replace")
+
     def is_named_in(self, stored: str) -> bool:
         """Whether a text has the id of one of these keys at the position where an encrypted text has its key id.
 
         The mark before the id is not checked, because it may be damaged.
         """
-        return stored[len(BEGINNING) : _DATA_AT - 1] in self._keys
+        return stored[len(BEGINNING) : _DATA_AT - 1] in self.keys
 
     def is_encrypted(self, stored: str) -> bool:
         """Whether the result of a step or a marker is meant to be encrypted.
@@ -132,7 +148,7 @@ class Cipher:
         # Late, so that a Dask worker needs the package only for a handler that marks its effect.
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM  # noqa: PLC0415
 
-        return {key_id: AESGCM(key) for key_id, key in self._keys.items()}
+        return {key_id: AESGCM(key) for key_id, key in self.keys.items()}
 
 
 class MarkerCipher(NamedTuple):

@@ -11,7 +11,8 @@ from functools import partial
 
 from durable_queue._core.errors import DecryptionError, EncryptionError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
-from durable_queue._core.storage.capabilities import Request
+from durable_queue._core.rules.old_entries import BEFORE_ALL, Position
+from durable_queue._core.storage.capabilities import Capability, Request
 from durable_queue._core.storage.changes import Update
 from durable_queue._core.storage.interface import QueueStorage
 from durable_queue._core.storage.keys import KeysInUse
@@ -38,6 +39,7 @@ class Rotation:
     def __init__(self, storage: EncryptedStorage, key_id: str) -> None:
         self.left: list[str] = []
         self._storage, self._inner, self._key_id = storage, storage.inner, key_id
+        self._has_cache = Capability.CACHE in storage.capabilities
 
     async def check(self, *, is_first: bool) -> None:
         """Make sure that only the new key is current; EncryptionError if that is not this program's to decide."""
@@ -46,6 +48,11 @@ class Rotation:
             raise EncryptionError(
                 f"the newest key of the consumer is {newest}, not {key_id}; "
                 "restart it with the same keys as the program that calls reencrypt"
+            )
+        if is_first and self._has_cache and await self._inner.list_entries(BEFORE_ALL, 1) is None:
+            raise EncryptionError(
+                "this storage cannot list its cached results, so reencrypt could not keep them, and nothing was "
+                "changed; give its adapter the methods list_entries and delete_entries of QueueStorage"
             )
         await storage.agree(as_consumer=True)
         while storage.knows_keys and (keys := await self._inner.get_keys_in_use()).current != {key_id}:
@@ -57,6 +64,10 @@ class Rotation:
             await self._inner.set_keys_in_use(
                 KeysInUse(frozenset({key_id}), others, keys.has_plain_results), keys
             )
+
+    async def rewrite_entries(self, after: Position) -> Position | None:
+        """Rewrite the next entries of the cache; return where to go on, or None at the end."""
+        return await self._storage.entries.rewrite(self._storage.cipher, after) if self._has_cache else None
 
     async def rewrite_tasks(self, after: StoredTask | None) -> tuple[int, StoredTask | None]:
         """Return how many of the next tasks were rewritten, and the last of them; None at the end."""

@@ -6,14 +6,12 @@ itself, with `EncryptedStorage.cipher`.
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import suppress
 from typing import Any, cast
 
 import attrs
 
 from durable_queue._core.errors import DecryptionError, EncryptionError
 from durable_queue._core.model.tasks import TERMINAL_STATUSES, StoredTask, effect_key
-from durable_queue._core.rules.forgetting import UnderEveryKey
 from durable_queue._core.storage.capabilities import CacheEntry, Capability, SaveEntry
 from durable_queue._core.storage.changes import Change, Save, Update
 from durable_queue._core.storage.forwarding import ForwardingStorage
@@ -22,7 +20,8 @@ from durable_queue._core.storage.values import ReadyHead, StoredStep
 from durable_queue._core.util.json_text import JsonText
 from durable_queue.encryption import _agreement as agreement
 from durable_queue.encryption import _records as records
-from durable_queue.encryption._cipher import Cipher, decrypt_if_encrypted, entry_place, step_place
+from durable_queue.encryption._cipher import Cipher, decrypt_if_encrypted, step_place
+from durable_queue.encryption._entries import Entries
 from durable_queue.encryption._records import Pair
 
 MIN_RECENT, MAX_RECENT, MAX_RECENT_TEXT = 4, 1024, 4 * 1024 * 1024
@@ -34,11 +33,13 @@ class EncryptedStorage(ForwardingStorage):
 
     Attributes:
         cipher: has the key that was agreed on last.
+        entries: those of the cache.
     """
 
     def __init__(self, inner: QueueStorage, cipher: Cipher) -> None:
         super().__init__(inner)
         self.cipher = cipher
+        self.entries = Entries(inner)
         self._is_agreed = False
         self._recent = _Recent()
 
@@ -59,6 +60,8 @@ class EncryptedStorage(ForwardingStorage):
             if self.cipher is not before:
                 self._recent = _Recent()
         self._is_agreed = True
+        if as_consumer and Capability.CACHE in self.capabilities:
+            await self.entries.prepare(self.cipher)
 
     async def check_can_consume(self) -> None:
         """Raise what `agree` would for a consumer, and write nothing."""
@@ -83,10 +86,12 @@ class EncryptedStorage(ForwardingStorage):
     async def acquire_consumer(self) -> None:
         # The last holder of the lock may have retired the key, and a storage checks only inserts.
         self._is_agreed = False
+        self.entries.note_new_lock()
         await super().acquire_consumer()
 
     async def borrow_consumer(self) -> None:
         self._is_agreed = False
+        self.entries.note_new_lock()
         await super().borrow_consumer()
 
     async def apply(self, changes: Sequence[Change]) -> None:
@@ -94,13 +99,13 @@ class EncryptedStorage(ForwardingStorage):
         if not self._is_agreed and any(map(_is_plain_write, changes)):
             await self.agree()
         try:
-            await super().apply([self._encrypted_change(change) for change in changes])
+            await super().apply(await self._encrypted(changes))
         except EncryptionError:
             refused = self.cipher
             await self.agree()
             if self.cipher is refused:
                 raise
-            await super().apply([self._encrypted_change(change) for change in changes])
+            await super().apply(await self._encrypted(changes))
 
     async def save(self, task: StoredTask) -> None:
         await self.apply([Save(task)])
@@ -116,13 +121,15 @@ class EncryptedStorage(ForwardingStorage):
         text = self.cipher.encrypt(step.result_text, step_place(step.task_id, step.name))
         return attrs.evolve(step, result_text=text)
 
+    async def _encrypted(self, changes: Sequence[Change]) -> list[Change]:
+        return [
+            await self.entries.change_for(self.cipher, change.entry)
+            if isinstance(change, SaveEntry)
+            else self._encrypted_change(change)
+            for change in changes
+        ]
+
     def _encrypted_change(self, change: Change) -> Change:
-        if isinstance(change, SaveEntry):
-            name, text, stored_at = change.entry
-            place = entry_place(name)
-            return SaveEntry(
-                CacheEntry(self.cipher.digest(place), self.cipher.encrypt(text, place), stored_at)
-            )
         if not isinstance(change, (Save, Update)) or (task := change.task).is_encrypted:
             return change
         stored = records.encrypt(self.cipher, task, self._recent.take(task.id))
@@ -166,16 +173,7 @@ class EncryptedStorage(ForwardingStorage):
         return text and decrypt_if_encrypted(self.cipher, text, step_place(task.id, name), task.id)
 
     async def get_entries(self, names: Collection[str]) -> dict[str, CacheEntry]:
-        cipher, found = self.cipher, {}
-        ciphers = map(cipher.using, cipher.key_ids) if isinstance(names, UnderEveryKey) else [cipher]
-        by_digest = {one.digest(entry_place(name)): name for one in ciphers for name in names}
-        stored = await super().get_entries(list(by_digest))
-        for digest, name in by_digest.items():
-            if name in found or (entry := stored.get(digest)) is None:
-                continue
-            with suppress(DecryptionError):
-                found[name] = CacheEntry(name, cipher.decrypt(entry.text, entry_place(name)), entry.stored_at)
-        return found
+        return await self.entries.get(self.cipher, names)
 
     def error_of(self, task: StoredTask) -> DecryptionError | None:
         """Return why a record does not decrypt."""

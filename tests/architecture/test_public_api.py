@@ -136,7 +136,7 @@ SIGNATURES = {
     DurableQueue.replay: "task_id, *, reason, dependents",
     DurableQueue.delete: "task_id",
     DurableQueue.forget: "calls",
-    DurableQueue.purge: "*, statuses, older_than",
+    DurableQueue.purge: "*, statuses, older_than, cache",
     DurableQueue.get_task: "task_id",
     DurableQueue.get_tasks: "*, status, type, group, tree, name, only_held, newest_first, limit, after",
     DurableQueue.counts: "*, group, tree",

@@ -106,7 +106,7 @@ def test_purge_migrates_a_file_in_which_only_cached_results_are_old_enough(sourc
 
     subprocess.run([sys.executable, "-m", "durable_queue", "purge", path, "--older-than", "1d"], check=True)
 
-    assert execute(path, "SELECT count(*) FROM remembered_calls") == [(0,)]
+    assert execute(path, "SELECT count(*) FROM remembered_calls") == [(1,)]  # that of cache_by
 
 
 @pytest.mark.parametrize("release", since("0.8.0"))

@@ -116,6 +116,8 @@ def test_purge_says_if_it_deletes_cached_results(cli, open_postgres, role):
 
     assert "cache_by" not in cli("purge --older-than 36000d").out
     assert "cache_by" in cli("purge --older-than 1d --dry-run", role()).out
+    assert "also those of cache_by" in cli("purge --older-than 1d --cache").out
+    assert "cache_by" not in cli("purge --older-than 1d").out
 
 
 def test_a_consumer_answers_and_carries_out_changes(cli, store, service, role):

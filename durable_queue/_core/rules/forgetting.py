@@ -6,18 +6,13 @@ from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.storage.capabilities import CacheEntry
 
 EMPTY = "[]"
-"""The text of an entry whose results `forget` has removed. A storage cannot delete a single entry."""
-
-
-class UnderEveryKey(frozenset[str]):
-    """Names for `get_entries` that a queue with encryption looks for under all its keys. The first key wins."""
+"""The text of an entry whose results `forget` has removed. Unlike a deletion, it is part of a transaction."""
 
 
 async def forget(tx: Transaction, names_by_call: Sequence[Sequence[str]]) -> int:
     """Empty the entries with these names, and return how many of the calls had a result."""
-    wanted = UnderEveryKey(name for names in names_by_call for name in names)
+    wanted = {name for names in names_by_call for name in names}
     entries = {**await tx.storage.get_entries(wanted), **tx.unwritten_entries()}
     filled = {name for name in wanted if name in entries and entries[name].text != EMPTY}
-    # With encryption, the empty entry is stored under the newest key, and hides those under the older keys.
     tx.empty_entries([CacheEntry(name, EMPTY, tx.now) for name in sorted(filled)])
     return sum(not filled.isdisjoint(names) for names in names_by_call)

@@ -1,16 +1,16 @@
 """Which calls delete the entries of the cache."""
 
-import json
+from datetime import UTC, datetime
 
 import pytest
 
 from durable_queue import TaskStatus, task
-from durable_queue._core.rules import deleting
+from durable_queue._core.rules import old_entries
 from durable_queue.storage import Capability, ForwardingStorage
 from durable_queue.testing import advance, run_until_idle
 from tests.core.engine.common import HOUR
-from tests.core.engine.two_programs import POLL
-from tests.sqlite.support import execute
+from tests.encryption.support import old
+from tests.helpers.support import WithoutListOfEntries
 
 
 @task(cache=True)
@@ -35,7 +35,7 @@ def start(make_queue, storage):
         pytest.skip("this storage has no cache")
 
     async def start(**options):
-        queue = make_queue(tasks=[double], **options)
+        queue = make_queue(**{"tasks": [double], **options})
         await queue.start()
         return queue
 
@@ -44,7 +44,7 @@ def start(make_queue, storage):
 
 async def test_purge_deletes_the_old_entries_and_counts_only_tasks(start, clock, monkeypatch, caplog):
     """S29.8: also if they take several batches."""
-    monkeypatch.setattr(deleting, "_ENTRY_BATCH", 2)
+    monkeypatch.setattr(old_entries, "BATCH", 2)
     queue = await start()
     await hits(queue, 1, 2, 3, 4, 5)
     await advance(queue, clock, HOUR)
@@ -99,57 +99,103 @@ async def test_another_process_purges_through_the_consumer(programs, older_than,
     assert await hits(consumer, 1) == left
 
 
-async def test_a_request_to_purge_has_only_fields_that_0_3_0_knows(programs):
-    """A consumer refuses a request with any other."""
-    consumer, other = await programs.open(), await programs.open()
-    await consumer.start()
-    calling = await programs.post(other.purge(older_than=HOUR))
-    [(body,)] = execute(programs.path, "SELECT body FROM consumer_requests")
-    programs.clock.advance(POLL)
-    await calling
-
-    assert json.loads(body).keys() <= {"statuses", "not_after", "so_far", "after", "is_request"}
-
-
 @task(cache_by=lambda address: address)
 async def welcome(address: str) -> None:
     pass
 
 
-async def test_a_purge_that_makes_cache_by_forget_warns_once(start, clock, caplog):
-    """S29.8: also though the result was used a moment ago."""
-    queue = await start()
+async def is_sent(queue, address="a"):
+    return not (await queue.wait(await queue.enqueue(welcome.bind(address)))).skipped
+
+
+plain_and_encrypted = pytest.mark.parametrize("keys", [None, old], ids=["plain", "encrypted"])
+
+
+@plain_and_encrypted
+@pytest.mark.parametrize("bound", ["BATCH", "BATCH_CHARACTERS"])
+async def test_purge_and_retention_keep_only_the_entries_of_cache_by(start, clock, monkeypatch, keys, bound):
+    """S29.8: the kept entries fill whole batches, and the others come behind them."""
+    monkeypatch.setattr(old_entries, bound, 2)
+    queue = await start(encryption=keys, retention=HOUR)
     queue.register(welcome)
-    for _ in range(2):
-        await queue.result(await queue.enqueue(welcome.bind("a")))
-        await advance(queue, clock, HOUR)
-        assert (await queue.wait(await queue.enqueue(welcome.bind("a")))).skipped
-        await queue.purge(older_than=HOUR)
-
-    [warning] = caplog.messages
-    assert "If any of them belonged to 'welcome'" in warning
-    assert "retention=" in warning
-
-
-async def test_a_purge_that_deletes_no_entry_does_not_warn(start, clock, caplog):
-    """S29.8: neither does the housekeeping of the guides."""
-    queue = await start(retention=HOUR)
-    queue.register(welcome)
-    await queue.result(await queue.enqueue(welcome.bind("a")))
+    assert all([await is_sent(queue, address) for address in "abcde"])
+    await advance(queue, clock, HOUR)
+    await hits(queue, 1, 2, 3)
     await advance(queue, clock, 2 * HOUR)
-    await queue.purge(older_than=3 * HOUR)
-    await queue.purge(statuses={TaskStatus.FAILED}, older_than=HOUR)
-    await queue.purge()
 
-    assert (await queue.wait(await queue.enqueue(welcome.bind("a")))).skipped
-    assert caplog.messages == []
+    await queue.purge(older_than=HOUR)
+
+    assert not any([await is_sent(queue, address) for address in "abcde"])
+    assert await hits(queue, 1, 2, 3) == []
 
 
-async def test_the_consumer_warns_of_the_purge_of_another_process(programs, caplog):
+@plain_and_encrypted
+@pytest.mark.parametrize(
+    ("options", "sent", "left"),
+    [
+        ({"older_than": HOUR}, [True, False], [2]),
+        ({"older_than": HOUR, "statuses": []}, [True, False], [2]),
+        ({"statuses": ["failed"]}, [True, True], []),
+        ({"older_than": datetime.max.replace(tzinfo=UTC)}, [True, True], []),
+    ],
+)
+async def test_purge_with_cache_deletes_every_entry_of_that_age(
+    start, clock, monkeypatch, keys, options, sent, left
+):
+    """S29.8: what is cached afterwards is still found after a restart."""
+    monkeypatch.setattr(old_entries, "BATCH", 1)
+    queue = await start(encryption=keys, tasks=[double, welcome])
+    for address, number, wait in ("a", 1, HOUR), ("b", 2, HOUR / 2):
+        await is_sent(queue, address)
+        await hits(queue, number)
+        await advance(queue, clock, wait)
+
+    await queue.purge(cache=True, **options)
+
+    assert [await is_sent(queue, address) for address in "ab"] == sent
+    assert await hits(queue, 1, 2) == left
+    await queue.stop()
+    assert not await is_sent(await start(encryption=keys, tasks=[welcome]))
+
+
+async def test_cache_has_to_be_a_bool(start):
+    with pytest.raises(TypeError, match="cache must be True or False"):
+        await (await start()).purge(cache="no")
+
+
+async def test_a_purge_without_the_key_tells_the_entries_apart(start, make_queue):
     """S29.8."""
-    consumer, other = await programs.open(tasks=[welcome]), await programs.open()
-    await consumer.start()
-    await consumer.result(await consumer.enqueue(welcome.bind("a")))
+    queue = await start(encryption=old, tasks=[double, welcome])
+    await is_sent(queue)
+    await hits(queue, 1)
+    await queue.stop()
 
-    assert await programs.answer(other.purge(older_than=0)) == 1
-    assert "If any of them belonged to 'welcome'" in caplog.text
+    await make_queue().purge(older_than=0)
+
+    await queue.start()
+    assert (await is_sent(queue), await hits(queue, 1)) == (False, [])
+
+
+@pytest.mark.parametrize("cache", [False, True])
+async def test_a_storage_that_cannot_list_its_entries_keeps_all_or_none(start, storage, cache):
+    """S29.8."""
+    queue = await start(storage=WithoutListOfEntries(storage), tasks=[double, welcome])
+    await is_sent(queue)
+    await hits(queue, 1)
+
+    assert await queue.purge(older_than=0, cache=cache) == 2
+
+    assert (await is_sent(queue), await hits(queue, 1)) == (cache, [] if cache else [1])
+
+
+@pytest.mark.parametrize("cache", [False, True])
+async def test_the_purge_of_another_process_keeps_cache_by_unless_asked(programs, monkeypatch, cache):
+    """S29.8: the request has the place among the entries."""
+    monkeypatch.setattr(old_entries, "BATCH", 1)
+    consumer, other = await programs.open(tasks=[double, welcome]), await programs.open()
+    await consumer.start()
+    await is_sent(consumer)
+    await hits(consumer, 1, 2)
+
+    assert await programs.answer(other.purge(older_than=0, cache=cache)) == 3
+    assert (await is_sent(consumer), await hits(consumer, 1, 2)) == (cache, [])

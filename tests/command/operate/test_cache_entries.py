@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue.encryption import new_key
+from durable_queue.encryption import Keys, cipher_of, new_key
+from durable_queue.encryption._storage import EncryptedStorage
 from durable_queue.storage import CacheEntry, SaveEntry
 from durable_queue_sqlite import ReadOnlySqliteStorage, SqliteQueueStorage
 from tests.command.operate.support import PAST, nightly, states, store, task
@@ -20,6 +21,7 @@ def store_entries(**options):
         async with SqliteQueueStorage("q.db", synchronous="NORMAL", **options) as storage:
             ages = {"old": PAST, "young": datetime.now(UTC)}
             await storage.apply([SaveEntry(CacheEntry(name, "1", at)) for name, at in ages.items()])
+            await storage.apply([SaveEntry(CacheEntry("once", '[{"digest":"cache_by"}]', PAST))])
 
     asyncio.run(save())
 
@@ -27,7 +29,7 @@ def store_entries(**options):
 def entries(path="q.db"):
     async def read():
         async with ReadOnlySqliteStorage(path) as storage:
-            return sorted(await storage.get_entries(["old", "young"]))
+            return sorted(await storage.get_entries(["old", "once", "young"]))
 
     return asyncio.run(read())
 
@@ -35,12 +37,15 @@ def entries(path="q.db"):
 @pytest.mark.parametrize(
     ("shared", "flags", "left"),
     [
-        (False, "", ["young"]),
-        (True, "", ["young"]),
-        (False, "--compact", ["young"]),
-        (False, "--dry-run", ["old", "young"]),
-        (True, "--dry-run", ["old", "young"]),
-        (False, "--status failed", ["old", "young"]),
+        (False, "", ["once", "young"]),
+        (True, "", ["once", "young"]),
+        (False, "--compact", ["once", "young"]),
+        (False, "--dry-run", ["old", "once", "young"]),
+        (True, "--dry-run --cache", ["old", "once", "young"]),
+        (False, "--status failed", ["old", "once", "young"]),
+        (False, "--cache", ["young"]),
+        (True, "--cache --status failed", ["young"]),
+        (False, "--cache --compact", ["young"]),
     ],
 )
 def test_purge_deletes_old_entries_although_no_task_is_old(cli, shared, flags, left):
@@ -53,33 +58,44 @@ def test_purge_deletes_old_entries_although_no_task_is_old(cli, shared, flags, l
 
 
 @pytest.mark.parametrize(
-    ("flags", "verb"),
-    [("30d", "deleted"), ("30d -n", "would delete"), ("36000d", None), ("30d --status failed", None)],
+    ("flags", "line"),
+    [
+        ("30d", "deleted the cached results of that age, except those of cache_by (--cache deletes them)"),
+        ("30d -n --cache", "would delete the cached results of that age, also those of cache_by"),
+        ("36000d", ""),
+        ("30d --status failed", ""),
+    ],
 )
-def test_purge_says_if_it_deletes_entries(cli, flags, verb):
+def test_purge_says_if_it_deletes_entries(cli, flags, line):
     """S29.8."""
     store_entries()
 
     said = " ".join(cli(f"purge q.db --older-than {flags}").lines[1:])
 
-    line = f"{verb} the cached results of that age; an equal call then runs again, even with cache_by"
-    assert said.split() == (line.split() if verb else [])
+    assert said.split() == line.split()
 
 
-def test_reencrypt_says_if_it_deletes_entries(cli):
+def test_reencrypt_keeps_the_entries(cli):
     """S29.10."""
-    store_entries()
-    Path("key").write_text(new_key())
 
-    assert "cache_by" in cli("reencrypt q.db --key-file key").err
+    async def read():
+        async with ReadOnlySqliteStorage("q.db") as storage:
+            return await EncryptedStorage(storage, cipher_of(Keys([key]))).get_entries(
+                ["old", "once", "young"]
+            )
+
+    store_entries()
+    Path("key").write_text(key := new_key())
+
     assert cli("reencrypt q.db --key-file key").err == ""
+    assert (entries(), len(asyncio.run(read()))) == ([], 3)
 
 
 def test_a_backup_has_the_entries(cli):
     store_entries()
 
     assert (cli("backup q.db copy.db").status, cli("check copy.db --deep").status) == (0, 0)
-    assert entries("copy.db") == ["old", "young"]
+    assert entries("copy.db") == ["old", "once", "young"]
 
 
 def test_a_file_of_schema_7_is_migrated_only_by_a_change(cli):

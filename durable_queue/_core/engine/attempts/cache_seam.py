@@ -100,6 +100,3 @@ class Cache(Protocol):
 
     def note_forgotten(self, entry_names: Iterable[str]) -> None:
         """Note that `forget` has emptied some entries."""
-
-    def note_purge(self) -> None:
-        """Note that `purge` has deleted old entries."""
