@@ -34,6 +34,14 @@ def forget(queue):
     return queue.forget([ask.bind("a"), send.bind("a")])
 
 
+def purge(queue):
+    return queue.purge(older_than=0)
+
+
+def reencrypt(queue):
+    return queue.reencrypt()
+
+
 if __name__ == "__main__":
     store, keys, *commands = sys.argv[1:]
     print(json.dumps(durable_queue.__file__))

@@ -206,7 +206,7 @@ def scripts(stage: Stage) -> bool:
 
 
 def rotation_of_keys(stage: Stage) -> bool:
-    """Kill the rotation of 100,000 tasks to a new key ten times."""
+    """Kill the rotation of 100,000 tasks to a new key twelve times."""
     return stage.command(sys.executable, "-m", "tests.stress.torture.rotation", "--seed", str(stage.seed))
 
 

@@ -1,4 +1,4 @@
-"""Kill a rotation of keys ten times, from its first write to its last, and see that the next one finishes it."""
+"""Kill a rotation of keys twelve times, from its first write to its last, and see that the next one finishes it."""
 
 import argparse
 import asyncio
@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from durable_queue import EncryptionError, StoredTask, TaskStatus
+from durable_queue._core.rules import old_entries
 from durable_queue.encryption import Keys
 from durable_queue.encryption import _rotation as rotation
 from durable_queue.testing import FlakyStorage
@@ -21,7 +22,7 @@ from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._operations import encrypting
 from tests.encryption.support import both, files_with_secret, new, old
 from tests.stress.torture.death import Death, Moment
-from tests.stress.torture.rotation_store import fill, mark, queue_on
+from tests.stress.torture.rotation_store import ask, fill, mark, queue_on, send
 
 
 class Point(NamedTuple):
@@ -34,7 +35,7 @@ class Point(NamedTuple):
 
 
 def points(tasks: int, chance: random.Random) -> list[Point]:
-    """Return ten, each further on than the one before; every rotation reads from the first task again."""
+    """Return twelve, each further on than the one before; every rotation reads from the first task again."""
     fifth = tasks // rotation.BATCH // 5
     batches = [part * fifth + chance.randint(2, fifth - 1) for part in range(5)]
     # A fiftieth of the tasks have a step, and half as many a marker.
@@ -43,6 +44,9 @@ def points(tasks: int, chance: random.Random) -> list[Point]:
     return [
         # The new key comes into use, and then the old one is retired.
         *[Point("set_keys_in_use", 1, Moment.AFTER)] * 2,
+        # A tenth of the tasks have an entry, which makes ten batches or more. The first list is only a check.
+        Point("list_entries", chance.randint(2, 5), chance.choice(moments)),
+        Point("list_entries", chance.randint(7, 10), chance.choice(moments)),
         *(
             Point("get_by_status", batch * len(TaskStatus), chance.choice(moments), consumes=part % 2 == 0)
             for part, batch in enumerate(batches)
@@ -98,7 +102,7 @@ async def is_refused(path: Path, keys: Keys) -> bool:
 
 
 async def check_with_the_new_key(path: Path, before: list[StoredTask]) -> None:
-    """Compare the records, use every step and marker, and compact."""
+    """Compare the records, use every step, marker and cached result, and compact."""
     async with SqliteQueueStorage(path, synchronous="NORMAL") as storage, queue_on(storage, new) as queue:
         await queue.drain()
         for was, task in zip(before, await queue.get_tasks(), strict=True):
@@ -107,7 +111,7 @@ async def check_with_the_new_key(path: Path, before: list[StoredTask]) -> None:
                 assert found == (was.id, was.payload, was.metadata, was.payload["text"]), task.to_json()
             else:
                 assert task.to_json() == was.to_json(), (task.to_json(), was.to_json())
-        texts = {}
+        texts, cached = {}, {function.__name__: function for function in (ask, send)}
         for was in before:
             if was.type == "stepwise":
                 texts[await queue.retry(was.id)] = was.payload["text"]
@@ -116,11 +120,17 @@ async def check_with_the_new_key(path: Path, before: list[StoredTask]) -> None:
                     mark.bind(str(path), "again"), idempotency_key=was.idempotency_key
                 )
                 texts[again] = was.payload["text"]
+        calls = [cached[was.type].bind(was.result) for was in before if was.type in cached]
+        repeated = await queue.enqueue_all(calls)
+        assert repeated
         # A wait would never end for a task that is parked.
         await queue.drain()
         for task_id, text in texts.items():
             task = await queue.get_task(task_id)
             assert task.result == text, task.to_json()
+        for task_id in repeated:
+            task = await queue.get_task(task_id)
+            assert (task.skipped, task.result) == (True, task.payload["text"]), task.to_json()
         await storage.compact()
 
 
@@ -183,6 +193,7 @@ def main() -> None:
     logging.disable(logging.CRITICAL)
     # So that a small file also has batches to die in.
     rotation.BATCH = min(rotation.BATCH, options.tasks // 25)
+    old_entries.BATCH = min(old_entries.BATCH, options.tasks // 100)
     encrypting.BATCH = min(encrypting.BATCH, options.tasks // 200)
     folder = Path(tempfile.mkdtemp(prefix="rotation-", dir=options.folder))
     print(f"The file is in {folder}", flush=True)

@@ -44,6 +44,16 @@ def mark(path: str, text: str) -> str:
         return SqliteEffects(database).done(TaskContext.current(), text)
 
 
+@task(cache="arguments")
+async def ask(text: str) -> str:
+    return text
+
+
+@task(cache_by=lambda text: text)
+async def send(text: str) -> str:
+    return text
+
+
 async def _echo(text: str) -> str:
     return text
 
@@ -58,7 +68,7 @@ def queue_on(storage: QueueStorage, keys: Keys | None, *, is_live: bool = True) 
     )
     (gate.open if is_live else gate.close)()
     queue.add_gate("live", gate)
-    for function in (echo, throw, hand_off, parent, live, stepwise, mark):
+    for function in (echo, throw, hand_off, parent, live, stepwise, mark, ask, send):
         queue.register(function)
     return queue
 
@@ -85,7 +95,9 @@ async def _enqueue_slice(queue: DurableQueue, path: Path, number: int) -> None:
         return await queue.enqueue_all(calls, **options)
 
     metadata = {"request": f"{SECRET} {number}"}
-    await add(30, echo)
+    await add(20, echo)
+    await add(5, ask)
+    await add(5, send)
     await add(20, echo, metadata=metadata)
     await add(10, live, metadata=metadata)
     late = await add(10, echo, delay=YEAR)
