@@ -113,7 +113,11 @@ class LastStart:
             # Release 0.4.0 has not stored which.
             return f"in another working directory {self._notes.get('folder', '')}".strip()
         subject = self._notes.get("subject") or (self._run.root and subject_of(self._run.root))
-        return "whose root had other arguments" if subject not in (None, record["subject"]) else None
+        return (
+            "of another root, or of other arguments of the root"
+            if subject not in (None, record["subject"])
+            else None
+        )
 
 
 def tell_of_lost_keys(begun: Iterable[StoredTask], run: StoredRun) -> None:

@@ -23,7 +23,7 @@ from pathlib import Path
 
 import pytest
 
-from durable_queue import TaskFailedError, run, task
+from durable_queue import task
 from durable_queue.serialization import make_converter
 from tests.docs.pages import PAGES, ROOT, Block, blocks, name_of
 from tests.docs.quiet import python_path, twice_without_warnings

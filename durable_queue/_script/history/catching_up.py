@@ -13,8 +13,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from durable_queue._core.errors import DecryptionError, PayloadError, TaskNotFoundError
+from durable_queue._core.errors import DecryptionError, PayloadError, QueueStateError, TaskNotFoundError
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
+from durable_queue._core.model.templates import Results
 from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.outputs import argument_results
 from durable_queue._core.rules.transaction import Transaction
@@ -22,26 +23,28 @@ from durable_queue._core.rules.transitions import unparked
 from durable_queue._core.storage.ordering import order_key
 from durable_queue._core.storage.values import StoredStep
 from durable_queue._core.util.json_text import JsonText
+from durable_queue._operator.display import describe_arguments, visible
 from durable_queue._script import marks, messages
 from durable_queue._script.history.collecting import count_effects, is_protected
 from durable_queue._script.history.identity import Asked, Unclaimed, shape_of
 from durable_queue._script.history.resuming import resume
 from durable_queue._script.history.stored import EarlierCall, History, Role
-from durable_queue._script.internals import Internals
+from durable_queue._script.parts import Parts
 from durable_queue._script.stored_run import StoredRun
 
 
 class CatchUp:
     """The comparison of one start. It watches the queue from its construction on."""
 
-    def __init__(self, history: History, internals: Internals) -> None:
-        self._history, self._internals = history, internals
+    def __init__(self, history: History, parts: Parts) -> None:
+        internals = parts.internals
+        self._history, self._internals, self._messages = history, internals, parts.messages
         self._functions = StoredRun((), internals.registry)
         self._unclaimed = Unclaimed(history.calls, internals.registry)
         self._numbers = {call: number for number, call in enumerate(history.calls)}
         self._missing = Counter(Role.of(call.task) for call in history.calls if self._must_be_asked_for(call))
         self._known_functions = {call.task.type for call in history.calls} | history.shapes.keys()
-        self._gone = [role for role in self._missing if role.function not in internals.registry.types]
+        self._asked_functions: set[str] = set()
         self._has_recognised = self._may_go_on = self._is_due = False
         # What is known of the tasks of this start, by id.
         self._shapes: dict[str, str] = {}
@@ -49,7 +52,7 @@ class CatchUp:
         self._changed: set[str] = set()
         self._ready: dict[str, StoredTask] = {}
         self._let_go: set[str] = set()
-        self._new: set[str] = set()
+        self._new: dict[str, Results] = {}
         self._shapes_seen: Counter[str] = Counter()
         self._watched = self._ever_watched = self._functions_to_watch()
         internals.park(self._is_early, self._watched)
@@ -60,9 +63,10 @@ class CatchUp:
     def _functions_to_watch(self) -> set[str]:
         found = {call.task.type for call in self._unclaimed.calls}
         if self._missing:
-            types = self._internals.registry.types.items()
+            types = self._internals.registry.types
             # A renamed function may have become cached as well.
-            found.update(name for name, one in types if not one.cache or one.cache_by or self._gone)
+            is_one_gone = any(role.function not in types for role in self._missing)
+            found.update(name for name, one in types.items() if not one.cache or one.cache_by or is_one_gone)
         return found - {marks.LIST}
 
     def _is_early(self, task: StoredTask) -> bool:
@@ -79,6 +83,7 @@ class CatchUp:
                 continue
             if event == "enqueued" and task.type != marks.LIST:
                 self._shapes[task_id] = shape_of(task, self._shapes)
+                self._asked_functions.add(task.type)
                 self._has_recognised |= self._stored_before(task) > 0
             is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
             if is_unstarted and task.type in self._ever_watched and task_id not in self._let_go:
@@ -118,13 +123,13 @@ class CatchUp:
             # The attempt of the task reports these errors.
             with suppress(DecryptionError, PayloadError, TaskNotFoundError):
                 asked.append((task, await argument_results(reader, task) if task.takes_outputs else {}))
-        found = self._unclaimed.claim(asked)
+        found, inputs = self._unclaimed.claim(asked), {task.id: results for task, results in asked}
         for task in new:
             self._calls[task.id] = call = found.get(task.id)
             shape = self._shapes.get(task.id, "")
             self._shapes_seen[shape] += not (call and call.has_finished)
             if call is None and self._shapes_seen[shape] > self._stored_before(task):
-                self._new.add(task.id)
+                self._new[task.id] = inputs.get(task.id, {})
         self._missing -= Counter(
             Role.of(call.task) for call in found.values() if self._must_be_asked_for(call)
         )
@@ -145,8 +150,10 @@ class CatchUp:
             return None
         if (role := Role.of(task)) in self._missing:
             return role
-        is_unknown = task.type not in self._known_functions
-        return next((gone for gone in self._gone if is_unknown and gone.is_root == role.is_root), None)
+        if task.type in self._known_functions:
+            return None
+        unasked = (one for one in self._missing if one.function not in self._asked_functions)
+        return next((one for one in unasked if one.is_root == role.is_root), None)
 
     def _steps_for(self, tasks: Sequence[StoredTask]) -> list[StoredStep]:
         return [
@@ -203,13 +210,23 @@ class CatchUp:
 
     def check(self, would_return: Callable[[], bool]) -> None:
         """Raise what `go_on_or_refuse` raises."""
-        rivals = Counter(
-            (task.type, rival) for task in self._ready.values() if (rival := self._rival_of(task))
-        )
-        for (function, rival), new in rivals.items():
-            raise messages.calls_have_changed(rival.function, self._missing[rival], function, new)
+        for first in self._ready.values():
+            if rival := self._rival_of(first):
+                new = [one for one in self._ready.values() if one.type == first.type and self._rival_of(one)]
+                old = (one for one in self._unclaimed.calls if Role.of(one.task) == rival)
+                raise self._refusal(list(filter(self._must_be_asked_for, old)), new)
         if self._missing and not self._has_recognised and (self._ready or would_return()):
             raise messages.other_run(self._missing.total(), [role.function for role in self._missing])
+
+    def _refusal(self, missing: Sequence[EarlierCall], new: Sequence[StoredTask]) -> QueueStateError:
+        """Return the error for new calls beside missing ones. On a terminal, show one of each."""
+        old, first = missing[0].task, new[0]
+        error = messages.calls_have_changed(old.type, len(missing), first.type, len(new))
+        if messages.is_on_terminal() and not self._messages.is_confidential:
+            for words, task, inputs in ("done", old, missing[0].inputs), ("new", first, self._new[first.id]):
+                arguments = describe_arguments(self._functions.arguments_of(task, inputs) or {})
+                messages.say(visible(f"A call that is {words}: {task.type}({arguments})"))
+        return error
 
     # What to say at the end
 

@@ -47,6 +47,7 @@ class Collector:
         self._run, self._record = run, record
         self._own = {task.id: own_entry_in(task) for task in run.tasks.values()}
         self._spawned = {id_: own["spawned"] for id_, own in self._own.items() if "spawned" in own}
+        self._settled, self._spawned_by_settled = set[str](), set[str]()
         self._keeps_all = False
         if record.is_of_0_9_0 and run.root and (run.spawned or run.root.status is TaskStatus.COMPLETED):
             # That release has stored neither who has spawned a task, nor the steps of a root that has completed.
@@ -71,15 +72,18 @@ class Collector:
         """Return the history with these tasks. The transaction gets the entries of `cache_by` that the cache lacks."""
         run = self._run
         resumed = {id_: history.calls[own["call"]] for id_, own in self._own.items() if "call" in own}
+        settled_tasks = [task for task in run.tasks.values() if self._is_settled(task, resumed.get(task.id))]
+        self._settled = {task.id for task in settled_tasks}
+        self._spawned_by_settled = {id_ for task in settled_tasks for id_ in self._spawned.get(task.id, ())}
         calls = await self._calls(resumed, tx)
-        replaced, settled = set(resumed.values()), {call.task.id for call in calls if call.has_finished}
+        replaced = set(resumed.values())
         unasked = [call for call in history.calls if call not in replaced]
         calls = self._leave_to_cache([*unasked, *self._kept_keys(tx), *calls], tx)
         self._renew_policies(calls)
         # While a protected call was missing, the start may have been refused. Its new calls must then stay new.
         has_passed = not any(is_protected(call, run) and not call.is_accepted for call in unasked)
         functions = {call.task.type for call in calls}
-        shapes = self._shapes(history, functions, settled, has_passed=has_passed)
+        shapes = self._shapes(history, functions, has_passed=has_passed)
         done_before = {id_ for id_, call in resumed.items() if call.has_finished}
         finished, unfinished = count_effects(run, done_before)
         owed = history.owed - finished
@@ -94,7 +98,7 @@ class Collector:
         for task in self._run.tasks.values():
             if task.type == LIST or not was_claimed(task):
                 continue
-            is_settled = task.id in held_failures or self._is_settled(task, resumed.get(task.id))
+            is_settled = task.id in held_failures or task.id in self._settled
             if call := await self._call_of(task, tx, is_settled=is_settled):
                 call.is_accepted = task.parent_id in closed
                 calls.append(call)
@@ -124,12 +128,7 @@ class Collector:
         A settled call has taken the default for such a task, or has come after it in the order of a group.
         """
         tasks = self._run.tasks
-        below = [
-            id_
-            for one in tasks.values()
-            if self._is_settled(one, resumed.get(one.id))
-            for id_ in _inputs(one)
-        ]
+        below = [id_ for settled in self._settled for id_ in _inputs(tasks[settled])]
         found = set(below)
         for task in filter(None, map(tasks.get, below)):
             below += task.output_ids - found
@@ -189,7 +188,11 @@ class Collector:
         return sorted(filter(None, map(tasks.get, found)), key=lambda task: task.sequence)
 
     def _as_asked(self, task: StoredTask) -> StoredTask:
-        """Return a task without the idempotency key that it has got from an earlier call."""
+        """Return a task with the keys under which a later start asks for it."""
+        is_made_again = task.parent_id in self._settled or task.id in self._spawned_by_settled
+        if task.deduplication_key is not None and is_made_again and has_finished(task):
+            # It has freed its key. If it held that key again, it would stand for later calls that have to run.
+            task = changed(task, deduplication_key=None, key=task.id)
         is_kept = self._own[task.id].get("has_kept_key") or task.idempotency_key in self._record.kept_keys
         return changed(task, idempotency_key=None) if is_kept else task
 
@@ -235,10 +238,8 @@ class Collector:
                 for task in call.made
             ]
 
-    def _shapes(
-        self, history: History, functions: set[str], settled: set[str], *, has_passed: bool
-    ) -> dict[str, Counter[str]]:
-        """Return `History.shapes`, given the functions of the earlier calls and the ids of the settled tasks."""
+    def _shapes(self, history: History, functions: set[str], *, has_passed: bool) -> dict[str, Counter[str]]:
+        """Return `History.shapes`, given the functions of the earlier calls."""
         run = self._run
         tasks = [
             task
@@ -260,7 +261,7 @@ class Collector:
         )
         for (function, shape), same in equal.items():
             # A settled call does not count: if its inputs give other values next time, that is a new call.
-            left = [task for task in same if task.id not in settled]
+            left = [task for task in same if task.id not in self._settled]
             most = len(left) if has_passed else max(found[function][shape], sum(map(was_claimed, left)))
             found[function][shape] = min(len(left), most)
         return {function: +known for function, known in found.items() if known.total()}

@@ -58,16 +58,16 @@ class Unclaimed:
             role, (form, fingerprint) = Role.of(call.task), _identify(call, registry)
             self._forms[role].add(form)
             by_labels = self._index.setdefault((role, form, fingerprint), {})
-            by_labels.setdefault(_labels_of(call.task), deque()).append(call)
+            by_labels.setdefault(_labels_of(call.task, call.inputs), deque()).append(call)
 
     def claim(self, asked: Sequence[Asked]) -> dict[str, EarlierCall]:
         """Return the earlier calls of some tasks by id.
 
-        The name and the metadata of a call may change, as the id of a trace does. They count only where they tell
-        equal calls apart, among the earlier calls or among these tasks.
+        The *labels* of a call are its name, its metadata and the order of its dicts. They may change, as the id of a
+        trace does. So they count only where they tell equal calls apart, among the earlier calls or these tasks.
         """
         keys = [(task, self._keys_for(task, results)) for task, results in asked]
-        labels = {task.id: _labels_of(task) for task, own_keys in keys if own_keys}
+        labels = {task.id: _labels_of(task, results) for task, results in asked}
         for task, own_keys in keys:
             for key in own_keys:
                 self._asked_labels[key].add(labels[task.id])
@@ -101,7 +101,11 @@ def _identify(call: EarlierCall, registry: Registry) -> tuple[_Form, str]:
     function = registry.types.get(call.task.type)
     signature = function.for_form(call.task.call_form).signature if function else None
     parameters = signature.parameters if signature else values
-    form = _Form(tuple(sorted(values.keys() & parameters.keys())), call.is_of_0_9_0)
+    # With two renamed parameters, nothing would tell a call from the one with those values swapped.
+    is_one_renamed = len(values.keys() - parameters.keys()) == 1
+    form = _Form(
+        tuple(sorted(values.keys() & parameters.keys() if is_one_renamed else values)), call.is_of_0_9_0
+    )
     return form, _fingerprint(call.task, values, form)
 
 
@@ -129,9 +133,11 @@ def _keys_of(task: StoredTask) -> tuple[str | None, ...]:
     return task.key, task.deduplication_key, task.idempotency_key
 
 
-def _labels_of(task: StoredTask) -> _Labels:
+def _labels_of(task: StoredTask, results: Results) -> _Labels:
     metadata = sorted(item for item in task.metadata.items() if item[0] not in (ENTRY, OWN_METADATA))
-    return task.name, task.group, *_keys_of(task), *metadata
+    values = _values_of(task, results, is_of_0_9_0=False).values()
+    dicts = [json_text.unlimited_text(one) for one in values if type(one) not in json_text.SCALARS]
+    return task.name, task.group, *_keys_of(task), *metadata, hash(tuple(sorted(dicts)))
 
 
 def _digest(value: object) -> str:

@@ -102,6 +102,7 @@ class History:
                 id=f"{HISTORY}.{sequence}",
                 type=HISTORY,
                 payload={"text": text[start : start + _PIECE]},
+                name="the completed calls of an unfinished run; leave it as it is",
                 held=True,
                 created_at=tx.now,
                 sequence=sequence,

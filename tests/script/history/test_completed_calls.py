@@ -168,6 +168,37 @@ def test_the_tasks_that_the_root_spawns_are_compared_like_any_other(store):
     assert world.taken() == ["c", "spawner"]
 
 
+@pytest.mark.parametrize("is_child", [False, True])
+def test_a_finished_call_with_a_deduplication_key_stands_for_no_later_one(is_child):
+    """S30.3: each row asks for a refresh after its own work."""
+
+    @task
+    def save(word: str) -> str | None:
+        world.enter(word)
+        refresh = upper.bind("refresh").options(deduplication_key="index", priority=1)
+        return refresh.output if is_child else TaskContext.current().spawn(refresh)
+
+    store, calls = MemoryQueueStorage(), list(map(save.bind, "abcd"))
+    fail(calls, store, "c", "d", tasks=[save, upper])
+    fail(calls, store, "d", tasks=[save, upper])
+
+    run(calls, store, tasks=[save, upper])
+    assert world.calls == ["d", "refresh"]
+
+
+def test_the_order_of_a_dict_tells_equal_calls_apart(store):
+    """S30.4."""
+
+    @task
+    def first_of(table: dict[str, int]) -> str:
+        return upper(next(iter(table)))
+
+    calls = [first_of.bind({"a": 1, "b": 2}), first_of.bind({"b": 2, "a": 1})]
+    fail(calls, store, "a", tasks=[first_of])
+
+    assert (run(calls, store, tasks=[first_of]), world.calls) == (["A", "B"], ["a"])
+
+
 @task(cache=True)
 def visit(page: int) -> None:
     context = TaskContext.current()

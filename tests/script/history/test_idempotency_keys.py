@@ -176,7 +176,7 @@ def test_a_renamed_parameter_keeps_the_key_and_swapped_values_do_not(edited):
     for names, pairs in [
         (("source", "target"), [("ada", "bob")]),
         (("source", "target"), [("bob", "ada"), ("eve", "joe")]),
-        (("payer", "beneficiary"), [("eve", "joe")]),
+        (("source", "beneficiary"), [("eve", "joe")]),
     ]:
         with pytest.raises(TaskFailedError):
             edited(TRANSFERS.format(*names, pairs))

@@ -108,6 +108,37 @@ def test_a_new_call_is_refused_when_it_comes_behind_a_new_stage(store):
     assert "join" not in world.taken()
 
 
+def test_a_copy_of_a_function_counts_as_a_rename(store):
+    """S30.5: the old function is still registered, and the start has recognised another call."""
+    fail([upper.bind("a"), join.bind(["b"]), upper.bind("c")], store, "c")
+
+    with pytest.raises(QueueStateError, match=r"1 call of join .* 1 new call of post"):
+        run([upper.bind("a"), post.bind("b", 1), upper.bind("c")], store, tasks=[upper, join, post])
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_a_terminal_gets_one_call_of_each_kind(store, capsys, monkeypatch, is_terminal):
+    """S30.12."""
+    fail([upper.bind("a"), upper.bind("b")], store, "b")
+    monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
+
+    with pytest.raises(QueueStateError):
+        run([upper.bind("x")], store, progress=False)
+
+    said = ["A call that is done: upper(word='a')", "A call that is new: upper(word='x')"]
+    assert capsys.readouterr().err.splitlines()[1:] == said * is_terminal
+
+
+def test_a_call_is_not_taken_for_its_mirror_image_after_two_renames(edited):
+    """S30.4."""
+    source = "@task\ndef pay({0}: str, {1}: str) -> None:\n    world.enter({0})"
+    script = edited.load(source.format("source", "target"))
+    fail([script.pay.bind("ann", "bob"), script.pay.bind("bob", "ann")], edited.storage, "ann")
+
+    with pytest.raises(QueueStateError, match="new call of pay"):
+        edited(source.format("payer", "payee"), "[pay.bind('ann', 'bob')]")
+
+
 def test_a_stored_step_is_protected_too(store):
     """S30.5."""
     fail([with_step.bind("b")], store, "b")
@@ -170,17 +201,21 @@ def test_a_renamed_function_is_refused_and_type_is_the_way_out(edited, options):
     assert edited(STAMPED.format(options='type="send"', name="mail", stamp="''")).calls == 1
 
 
-@pytest.mark.parametrize("other", [[post.bind("x", 1)], each.bind([])], ids=["other calls", "no calls"])
+@pytest.mark.parametrize(
+    "other",
+    [[post.bind("x", 1)], [size.bind(Path(__file__))], post.bind("x", 1)],
+    ids=["effect", "cached", "root"],
+)
 def test_another_run_does_not_erase_the_history(store, other):
     """S30.5: a script may call `run` for two stages, and the first must not make it forget the second."""
-    fail(each.bind(["a", "b"]), store, "b")
+    fail([each.bind(["a", "b"])], store, "b")
     for _ in range(2):
-        with pytest.raises(QueueStateError, match="asks for none of that run's calls"):
-            run(other, store, tasks=[each, upper, post])
+        with pytest.raises(QueueStateError, match="fresh=True"):
+            run(other, store, tasks=[each, upper, post, size])
     assert "post x" not in world.taken()
 
-    run(each.bind(["a", "b"]), store)
-    assert world.taken() == ["b", "each"]
+    run([each.bind(["a", "b"])], store)
+    assert world.taken() == ["b"]
 
 
 def test_another_run_replaces_one_that_has_nothing_to_lose(store):
@@ -212,7 +247,7 @@ def test_another_argument_of_the_root_makes_another_run_and_another_list_does_no
     """S30.5: the equal calls of the next month are other work."""
     fail(bill.bind(1, ["a", "b"]), store, "b")
 
-    with pytest.raises(QueueStateError, match="whose root had other arguments"):
+    with pytest.raises(QueueStateError, match="other arguments of the root"):
         run(bill.bind(2, ["a", "b"]), store)
     assert run(bill.bind(1, ["a", "c"]), store) == ["A", "C"]
     assert world.taken() == ["c"]
