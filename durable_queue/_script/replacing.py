@@ -1,7 +1,7 @@
 """Deletes the tasks of the last start. If its run has not returned, their history takes their place."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from functools import partial
 from typing import Any
 lazy import json
@@ -68,17 +68,19 @@ class LastStart:
         self._run = StoredRun(self._tasks, parts.registry)
         self._notes = own_entry_in(self._run.root or self._tasks[0])
 
-    async def history(self, tx: Transaction) -> History:
-        """Return the history of the run with this start; raise QueueStateError if tasks that it needs were deleted."""
-        collector = Collector(self._run, Record(self._notes))
-        if collector.has_lost_tasks:
+    async def history(self, tx: Transaction, *, accepts_changes: bool = False) -> History:
+        """Return the history of the run with this start; raise QueueStateError if some of its tasks were deleted."""
+        collector = Collector(self._run, Record(self._notes), History.read(self._tasks))
+        if collector.has_lost_tasks and not accepts_changes:
             raise self._parts.messages.tasks_are_deleted()
-        return await collector.add_to(History.read(self._tasks), tx)
+        return await collector.collect(tx)
 
     def replace(
-        self, record: Mapping[str, Any], *, accepts_changes: bool, is_rehearsal: bool
+        self, record: Mapping[str, Any], rows: Container[str], *, accepts_changes: bool, is_rehearsal: bool
     ) -> tuple[History, list[str]]:
         """Store the history in place of the tasks, in one write. Return it, and the ids of the tasks that hold it.
+
+        `record` is that of the new start, and `rows` names the arguments of its root that may change.
 
         Raises:
             QueueStateError: that would forget a hold, or this is another run, and the last one has had effects.
@@ -90,8 +92,8 @@ class LastStart:
         lost: list[StoredTask] = []
 
         async def write(tx: Transaction) -> tuple[History, list[str]]:
-            history = await self.history(tx)
-            if not accepts_changes and (how := self._difference_from(record)):
+            history = await self.history(tx, accepts_changes=accepts_changes)
+            if not accepts_changes and (how := self._difference_from(record["subject"], rows)):
                 if any(is_protected(call, self._run) for call in history.calls):
                     raise messages.is_another_run(how)
                 lost[:], history = (call.task for call in history.calls), History()
@@ -107,17 +109,13 @@ class LastStart:
             tell_of_lost_keys(lost, self._run)
         return stored
 
-    def _difference_from(self, record: Mapping[str, Any]) -> str | None:
+    def _difference_from(self, subject: str, rows: Container[str]) -> str | None:
         """Return in words why a start is of another run, in which an equal call would be other work; or None."""
         if not marks.is_from_here(self._tasks[0]):
             # Release 0.4.0 has not stored which.
             return f"in another working directory {self._notes.get('folder', '')}".strip()
-        subject = self._notes.get("subject") or (self._run.root and subject_of(self._run.root))
-        return (
-            "of another root, or of other arguments of the root"
-            if subject not in (None, record["subject"])
-            else None
-        )
+        last = subject_of(self._run.root, rows) if self._run.root else self._notes.get("subject", subject)
+        return "of another root, or of other arguments of the root" if last != subject else None
 
 
 def tell_of_lost_keys(begun: Iterable[StoredTask], run: StoredRun) -> None:
@@ -127,7 +125,7 @@ def tell_of_lost_keys(begun: Iterable[StoredTask], run: StoredRun) -> None:
         for one in begun
         if one.key is one.idempotency_key is None or own_entry_in(one).get("has_kept_key")
     )
-    for function, number in Counter(task.type for task in lost if run.may_have_effect(task)).items():
+    for function, number in Counter(task.type for task in lost if run.may_have_effects(task.type)).items():
         if function in run.registry.types and reads_key(run.registry.types[function]):
             messages.say(messages.keys_are_given_up(function, number))
 
@@ -137,7 +135,9 @@ def wait_for_hand_offs(parts: Parts) -> None:
     run = StoredRun((), parts.registry)
 
     def handed_off() -> int:
-        return sum(map(run.may_have_effect, parts.queue.get_tasks(status=TaskStatus.RUNNING)))
+        return sum(
+            run.may_have_effects(task.type) for task in parts.queue.get_tasks(status=TaskStatus.RUNNING)
+        )
 
     if number := handed_off():
         messages.say(messages.waiting_for_hand_offs(number))

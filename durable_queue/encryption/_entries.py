@@ -122,9 +122,10 @@ class Entries:
         return batch.last
 
     async def _read_ring(self, cipher: Cipher) -> _Ring | None:
-        if (entry := (await self._storage.get_entries([RING])).get(RING)) is None:
-            return None
         try:
+            if (entry := (await self._storage.get_entries([RING])).get(RING)) is None:
+                await self._check_no_ring_is_lost()
+                return None
             fields = json.loads(cipher.decrypt(entry.text, entry_place(RING)))
         except DecryptionError as error:
             if await self._is_empty():
@@ -136,6 +137,15 @@ class Entries:
             ) from None
         keys = {key_id: bytes.fromhex(key) for key_id, key in fields["keys"].items()}
         return _Ring(keys, fields["is_complete"])
+
+    async def _check_no_ring_is_lost(self) -> None:
+        if first := await self._storage.list_entries(BEFORE_ALL, 1):
+            # The ring is read again, because the holder of the lock may just have made it.
+            found = await self._storage.get_entries([first[0][1], RING])
+            if RING not in found and any(
+                key_id_of(one.text) and not _is_of_0_9_0(one.text) for one in found.values()
+            ):
+                raise DecryptionError("it has been deleted")
 
     async def _is_empty(self) -> bool:
         listed = await self._storage.list_entries(BEFORE_ALL, 2)

@@ -1,10 +1,11 @@
 """Under `run`, a completed call with `cache_by` is safe to repeat if its result is stored."""
 
-from contextlib import suppress
+from contextlib import closing, suppress
+from datetime import timedelta
 
 import pytest
 
-from durable_queue import QueueStateError, TaskFailedError, plan, run, task
+from durable_queue import BlockingQueue, QueueStateError, TaskFailedError, plan, run, task
 from tests.script import world
 
 SCRIPT = """
@@ -64,6 +65,16 @@ def test_a_renamed_function_is_refused_until_it_has_its_old_name(edited, name, r
             edited(source, f"{root}.bind()")
 
     assert edited(source.replace("@task(", '@task(type="send", '), f"{root}.bind()").calls == 1
+
+
+def test_a_purge_does_not_hide_a_rename(edited):
+    """S30.16."""
+    edited(script(["ada"]))
+    with closing(BlockingQueue(edited.storage)) as queue:
+        assert queue.purge(older_than=timedelta(0))
+
+    with pytest.raises(QueueStateError, match="send had cache_by and is gone"):
+        edited(renamed(script(["ada"])))
 
 
 def test_a_function_that_has_once_been_there_beside_the_other_is_not_new(edited):

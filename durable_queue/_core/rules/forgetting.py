@@ -14,5 +14,5 @@ async def forget(tx: Transaction, names_by_call: Sequence[Sequence[str]]) -> int
     wanted = {name for names in names_by_call for name in names}
     entries = {**await tx.storage.get_entries(wanted), **tx.unwritten_entries()}
     filled = {name for name in wanted if name in entries and entries[name].text != EMPTY}
-    tx.empty_entries([CacheEntry(name, EMPTY, tx.now) for name in sorted(filled)])
+    tx.put_entries([CacheEntry(name, EMPTY, tx.now) for name in sorted(filled)])
     return sum(not filled.isdisjoint(names) for names in names_by_call)

@@ -1,12 +1,11 @@
 """Adds the tasks of the last start to the history of its run."""
 
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Set as AbstractSet
+from operator import attrgetter
 
 from durable_queue._cache.by_value import add_entry
-from durable_queue._cache.calls import identify
-from durable_queue._core.engine import notices
 from durable_queue._core.model.retry import RetryPolicy
 from durable_queue._core.model.tasks import StoredTask, TaskStatus, effect_key
 from durable_queue._core.model.templates import output_ids
@@ -15,7 +14,7 @@ from durable_queue._core.rules.transitions import changed, unparked, was_claimed
 from durable_queue._core.storage.capabilities import CacheEntry
 from durable_queue._core.storage.ordering import dependencies_first
 from durable_queue._core.util.json_text import JsonText
-from durable_queue._script.history.identity import shape_of
+from durable_queue._script.history.identity import name_by_value, shape_of
 from durable_queue._script.history.resuming import as_new
 from durable_queue._script.history.stored import EarlierCall, History
 from durable_queue._script.marks import LIST
@@ -41,13 +40,15 @@ class Collector:
     Args:
         run: has them, and reads them with the functions as they are declared now.
         record: says how the functions were declared then.
+        history: that of the starts before it.
     """
 
-    def __init__(self, run: StoredRun, record: Record) -> None:
-        self._run, self._record = run, record
+    def __init__(self, run: StoredRun, record: Record, history: History) -> None:
+        self._run, self._record, self._history = run, record, history
         self._own = {task.id: own_entry_in(task) for task in run.tasks.values()}
         self._spawned = {id_: own["spawned"] for id_, own in self._own.items() if "spawned" in own}
-        self._settled, self._spawned_by_settled = set[str](), set[str]()
+        numbers = {id_: own["call"] for id_, own in self._own.items() if "call" in own}
+        self._resumed = {id_: history.calls[n] for id_, n in numbers.items() if n < len(history.calls)}
         self._keeps_all = False
         if record.is_of_0_9_0 and run.root and (run.spawned or run.root.status is TaskStatus.COMPLETED):
             # That release has stored neither who has spawned a task, nor the steps of a root that has completed.
@@ -55,44 +56,48 @@ class Collector:
             self._keeps_all = True
             begun = [task for task in run.tasks.values() if was_claimed(task) and task.type != LIST]
             self._spawned[next(filter(has_finished, begun), begun[0] if begun else run.root).id] = run.spawned
+        self._settled = {task.id for task in run.tasks.values() if self._is_settled(task)}
+        self._spawned_by_settled = {id_ for one in self._settled for id_ in self._spawned.get(one, ())}
 
     @property
     def has_lost_tasks(self) -> bool:
         """Whether somebody has deleted tasks that may have had an effect."""
         run, uncached = self._run, self._record.uncached
+        if len(self._resumed) < sum("call" in own for own in self._own.values()):
+            return True
         if run.root is None:
             return any(task.status is not TaskStatus.COMPLETED for task in run.tops)
-        made = (
-            id_ for task in run.tasks.values() for id_ in (*task.output_ids, *self._spawned.get(task.id, ()))
-        )
         may_have_effects = uncached is None or bool(uncached - {run.root.type, LIST})
-        return may_have_effects and not all(id_ in run.tasks for id_ in made)
+        return may_have_effects and not all(
+            self._made_by(task) <= run.tasks.keys() for task in run.tasks.values()
+        )
 
-    async def add_to(self, history: History, tx: Transaction) -> History:
+    def _made_by(self, task: StoredTask) -> set[str]:
+        return {*task.output_ids, *self._spawned.get(task.id, ())}
+
+    async def collect(self, tx: Transaction) -> History:
         """Return the history with these tasks. The transaction gets the entries of `cache_by` that the cache lacks."""
-        run = self._run
-        resumed = {id_: history.calls[own["call"]] for id_, own in self._own.items() if "call" in own}
-        settled_tasks = [task for task in run.tasks.values() if self._is_settled(task, resumed.get(task.id))]
-        self._settled = {task.id for task in settled_tasks}
-        self._spawned_by_settled = {id_ for task in settled_tasks for id_ in self._spawned.get(task.id, ())}
-        calls = await self._calls(resumed, tx)
-        replaced = set(resumed.values())
+        run, history = self._run, self._history
+        replaced = set(self._resumed.values())
         unasked = [call for call in history.calls if call not in replaced]
-        calls = self._leave_to_cache([*unasked, *self._kept_keys(tx), *calls], tx)
+        calls = self._leave_to_cache([*unasked, *self._kept_keys(tx), *await self._calls(tx)], tx)
         self._renew_policies(calls)
-        # While a protected call was missing, the start may have been refused. Its new calls must then stay new.
-        has_passed = not any(is_protected(call, run) and not call.is_accepted for call in unasked)
-        functions = {call.task.type for call in calls}
-        shapes = self._shapes(history, functions, has_passed=has_passed)
-        done_before = {id_ for id_, call in resumed.items() if call.has_finished}
+        # A start that has missed a call may have been refused. Its new calls then have to stay new.
+        has_missed = any(is_protected(call, run) and not call.is_accepted for call in unasked)
+        done_before = {id_ for id_, call in self._resumed.items() if call.has_finished}
         finished, unfinished = count_effects(run, done_before)
         owed = history.owed - finished
-        return History(calls, shapes, owed | unfinished if has_passed else owed)
+        return History(
+            calls,
+            self._shapes({call.task.type for call in calls}, has_missed=has_missed),
+            inherited=sorted({*history.inherited, *(run.root.metadata if run.root else ())}),
+            owed=owed if has_missed else owed | unfinished,
+        )
 
     # Which tasks become earlier calls
 
-    async def _calls(self, resumed: dict[str, EarlierCall], tx: Transaction) -> list[EarlierCall]:
-        held_failures, calls = self._held_failures(resumed), []
+    async def _calls(self, tx: Transaction) -> list[EarlierCall]:
+        held_failures, calls = self._held_failures(), []
         # The tasks below a parent that gives only its result are not asked for again.
         closed = set[str | None]()
         for task in self._run.tasks.values():
@@ -106,9 +111,9 @@ class Collector:
                 closed.add(task.id)
         return calls
 
-    def _is_settled(self, task: StoredTask, resumed: EarlierCall | None) -> bool:
+    def _is_settled(self, task: StoredTask) -> bool:
         """Whether the function of a task has returned, and is not safe to call again."""
-        run = self._run
+        run, resumed = self._run, self._resumed.get(task.id)
         if not has_finished(task):
             return False
         if self._keeps_all or (resumed is not None and resumed.has_finished):
@@ -122,24 +127,21 @@ class Collector:
             return True
         return run.has_cache_by(task) and (has_made_calls or "has_no_entry" in self._own[task.id])
 
-    def _held_failures(self, resumed: dict[str, EarlierCall]) -> set[str]:
+    def _held_failures(self) -> set[str]:
         """Return the ids of the failed tasks whose retry would come too late.
 
         A settled call has taken the default for such a task, or has come after it in the order of a group.
         """
         tasks = self._run.tasks
-        below = [id_ for settled in self._settled for id_ in _inputs(tasks[settled])]
-        found = set(below)
-        for task in filter(None, map(tasks.get, below)):
-            below += task.output_ids - found
-            found |= task.output_ids
+        inputs = [id_ for settled in self._settled for id_ in _inputs(tasks[settled])]
+        found = {task.id for task in self._below(inputs, attrgetter("output_ids"))}
         passed_groups = set[str | None]()
         for task in reversed(tasks.values()):
             if task.in_order and task.status is TaskStatus.COMPLETED:
                 passed_groups.add(task.group)
             elif task.in_order and task.group in passed_groups:
                 found.add(task.id)
-        found.update(id_ for id_, call in resumed.items() if call.is_settled and not call.has_finished)
+        found.update(id_ for id_, call in self._resumed.items() if call.is_settled and not call.has_finished)
         return {
             id_ for id_ in found if id_ in tasks and has_own_failure(tasks[id_]) and not tasks[id_].children
         }
@@ -149,9 +151,9 @@ class Collector:
         run, steps = self._run, self._own[task.id].get("steps", {})
         if not is_settled and task.status is not TaskStatus.COMPLETED:
             steps = await steps_of(task, tx)
-        is_open_effect = not has_finished(task) and task is not run.root and run.may_have_effect(task)
+        is_open_effect = not has_finished(task) and task is not run.root and run.may_have_effects(task.type)
         is_needed = is_settled or steps or is_open_effect or run.needs_manual_retry(task)
-        if not is_needed or (inputs := run.results_for(task)) is None:
+        if not (is_needed and self._made_by(task) <= run.tasks.keys()):
             return None
         # A function that has returned and is called anew makes its calls again.
         keeps_made = is_settled or not has_finished(task)
@@ -161,10 +163,10 @@ class Collector:
         return EarlierCall(
             task=without_own_entry(earlier),
             key=effect_key(task),
-            inputs=inputs,
+            inputs=run.results_for(task),
             is_settled=is_settled,
             steps={} if is_settled else steps,
-            made=[as_new(self._as_asked(one)) for one in self._with_inputs([*spawned, *children])],
+            made=[as_new(self._as_asked(one)) for one in self._below([*spawned, *children], _inputs)],
             spawned=spawned,
             is_of_0_9_0=self._record.is_of_0_9_0,
         )
@@ -179,13 +181,14 @@ class Collector:
         text, facts = self._own[task.id]["template"]
         return changed(task, status=TaskStatus.WAITING, result_text=JsonText(text), result_facts=facts)
 
-    def _with_inputs(self, ids: list[str]) -> list[StoredTask]:
-        """Return some tasks, and those whose outputs they take as arguments at any depth. The oldest come first."""
-        tasks, found = self._run.tasks, set(ids)
-        for task in filter(None, map(tasks.get, ids)):
-            ids += _inputs(task) - found
-            found |= _inputs(task)
-        return sorted(filter(None, map(tasks.get, found)), key=lambda task: task.sequence)
+    def _below(self, ids: Iterable[str], edges: Callable[[StoredTask], AbstractSet[str]]) -> list[StoredTask]:
+        """Return some tasks, and those that their edges lead to at any depth. The oldest come first."""
+        found, left = dict[str, StoredTask](), list(ids)
+        while left:
+            if (id_ := left.pop()) not in found and id_ in self._run.tasks:
+                found[id_] = task = self._run.tasks[id_]
+                left += edges(task)
+        return sorted(found.values(), key=attrgetter("sequence"))
 
     def _as_asked(self, task: StoredTask) -> StoredTask:
         """Return a task with the keys under which a later start asks for it."""
@@ -210,22 +213,14 @@ class Collector:
         """Give the completed calls their entries if their function has got `cache_by` since, and return the others."""
         others, entries = [], list[CacheEntry]()
         for call in calls:
-            if name := self._entry_name(call):
+            is_whole = call.task.status is TaskStatus.COMPLETED and not call.made
+            if is_whole and (name := name_by_value(call.task, call.inputs, self._run.registry)):
                 add_entry(tx, name, call.task)
                 entries += tx.entries.pop(call.task.id)
             else:
                 others.append(call)
-        tx.empty_entries(entries)
+        tx.put_entries(entries)
         return others
-
-    def _entry_name(self, call: EarlierCall) -> str | None:
-        task, types = call.task, self._run.registry.types
-        if task.status is TaskStatus.COMPLETED and not call.made and self._run.has_cache_by(task):
-            # After an edit, the hooks of the application can raise anything.
-            with suppress(Exception), notices.muted():
-                found = identify(task, types[task.type], call.inputs if task.takes_outputs else None)
-                return found and found.name
-        return None
 
     def _renew_policies(self, calls: Iterable[EarlierCall]) -> None:
         """Give the stored children the retries that their functions declare now, unless they had their own."""
@@ -238,33 +233,33 @@ class Collector:
                 for task in call.made
             ]
 
-    def _shapes(self, history: History, functions: set[str], *, has_passed: bool) -> dict[str, Counter[str]]:
-        """Return `History.shapes`, given the functions of the earlier calls."""
-        run = self._run
-        tasks = [
-            task
-            for task in run.tasks.values()
-            if task is not run.root and (task.type in functions or run.may_have_effect(task))
-        ]
-        shapes: dict[str, str] = {}
-        needed = {
-            task.id: list(_inputs(task) & run.tasks.keys())
-            for task in self._with_inputs([one.id for one in tasks])
-        }
-        for id_ in dependencies_first(needed):
-            shapes[id_] = shape_of(self._as_asked(run.tasks[id_]), shapes)
-        equal = defaultdict(list)
-        for task in tasks:
-            equal[task.type, shapes[task.id]].append(task)
+    def _shapes(self, functions: Container[str], *, has_missed: bool) -> dict[str, Counter[str]]:
+        """Return `History.shapes`, given the functions of the earlier calls.
+
+        Say that the start has asked for three calls with one shape, and one of them has completed. Two then count as
+        stored. The third does not: if its inputs give other values next time, that is a new call.
+        """
         found = defaultdict(
-            Counter[str], {function: known.copy() for function, known in history.shapes.items()}
+            Counter[str], {name: known.copy() for name, known in self._history.shapes.items()}
         )
-        for (function, shape), same in equal.items():
-            # A settled call does not count: if its inputs give other values next time, that is a new call.
+        for (function, shape), same in self._tasks_by_shape(functions).items():
             left = [task for task in same if task.id not in self._settled]
-            most = len(left) if has_passed else max(found[function][shape], sum(map(was_claimed, left)))
+            begun = sum(map(was_claimed, left))
+            most = max(found[function][shape], begun) if has_missed else len(left)
             found[function][shape] = min(len(left), most)
         return {function: +known for function, known in found.items() if known.total()}
+
+    def _tasks_by_shape(self, functions: Container[str]) -> dict[tuple[str, str], list[StoredTask]]:
+        """Group the tasks of these functions, and those that may have an effect, by their function and their shape."""
+        run, shapes, found = self._run, dict[str, str](), defaultdict(list)
+        tasks = [one for one in run.tasks.values() if one.type in functions or run.may_have_effects(one.type)]
+        ids = [task.id for task in tasks if task is not run.root]
+        edges = {task.id: list(_inputs(task) & run.tasks.keys()) for task in self._below(ids, _inputs)}
+        for id_ in dependencies_first(edges):
+            shapes[id_] = shape_of(self._as_asked(run.tasks[id_]), shapes)
+        for task in map(run.tasks.__getitem__, ids):
+            found[task.type, shapes[task.id]].append(task)
+        return found
 
 
 def _inputs(task: StoredTask) -> set[str]:

@@ -6,22 +6,35 @@ A *fingerprint* stands for the values of the arguments, so it is known only once
 
 import json
 from collections import defaultdict, deque
-from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+from durable_queue._cache.calls import identify
+from durable_queue._core.engine import notices
 from durable_queue._core.engine.registry.registry import Registry
 from durable_queue._core.functions.enqueue_options import OWN_METADATA
 from durable_queue._core.model.earlier_values import earlier_form
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.model.templates import Results, filled, split_off_ids
 from durable_queue._core.util import json_text
-from durable_queue._script.history.stored import EarlierCall, Role
+from durable_queue._script.history.stored import EarlierCall, History, Role
 from durable_queue._script.marks import ENTRY
+from durable_queue._script.stored_run import StoredRun
 
 type Asked = tuple[StoredTask, Results]
 """A new task, and the results among its arguments."""
+
+
+def name_by_value(task: StoredTask, results: Results, registry: Registry) -> str | None:
+    """Return the name that `cache_by` gives a call today; None if there is none."""
+    if (function := registry.types.get(task.type)) and function.cache_by:
+        # After an edit, the hooks of the application can raise anything.
+        with suppress(Exception), notices.muted():
+            call = identify(task, function, results if task.takes_outputs else None)
+            return call and call.name
+    return None
 
 
 def shape_of(task: StoredTask, shapes: Mapping[str, str]) -> str:
@@ -36,10 +49,12 @@ class _Form(NamedTuple):
     Attributes:
         names: the parameters that count by name. The others have been renamed, so only their values count.
         is_of_0_9_0: whether the values have the form of that release, without classes and time zones.
+        is_by_value: whether only the value of `cache_by` counts.
     """
 
     names: tuple[str, ...]
-    is_of_0_9_0: bool
+    is_of_0_9_0: bool = False
+    is_by_value: bool = False
 
 
 type _Key = tuple[Role, _Form, str]
@@ -49,13 +64,14 @@ type _Labels = tuple[object, ...]
 class Unclaimed:
     """The earlier calls that no task of this start has taken. Each goes to one task, the finished ones first."""
 
-    def __init__(self, calls: Iterable[EarlierCall], registry: Registry) -> None:
-        self.calls = dict.fromkeys(sorted(calls, key=lambda call: not call.has_finished))
+    def __init__(self, history: History, run: StoredRun) -> None:
+        self._registry, self._ignored = run.registry, {ENTRY, OWN_METADATA, *history.inherited}
+        self.calls = dict.fromkeys(sorted(history.calls, key=lambda call: not call.has_finished))
         self._forms: defaultdict[Role, set[_Form]] = defaultdict(set)
         self._index: dict[_Key, dict[_Labels, deque[EarlierCall]]] = {}
         self._asked_labels: defaultdict[_Key, set[_Labels]] = defaultdict(set)
         for call in self.calls:
-            role, (form, fingerprint) = Role.of(call.task), _identify(call, registry)
+            role, (form, fingerprint) = Role.of(call.task), self._identify(call, run)
             self._forms[role].add(form)
             by_labels = self._index.setdefault((role, form, fingerprint), {})
             by_labels.setdefault(_labels_of(call.task, call.inputs), deque()).append(call)
@@ -63,8 +79,8 @@ class Unclaimed:
     def claim(self, asked: Sequence[Asked]) -> dict[str, EarlierCall]:
         """Return the earlier calls of some tasks by id.
 
-        The *labels* of a call are its name, its metadata and the order of its dicts. They may change, as the id of a
-        trace does. So they count only where they tell equal calls apart, among the earlier calls or these tasks.
+        The *labels* of a call are its name, its group, its inherited metadata and the order of its dicts. They may
+        change, so they count only where they tell equal calls apart, among the earlier calls or among these tasks.
         """
         keys = [(task, self._keys_for(task, results)) for task, results in asked]
         labels = {task.id: _labels_of(task, results) for task, results in asked}
@@ -88,25 +104,37 @@ class Unclaimed:
         for form in sorted(self._forms.get(role, ()), key=lambda form: (-len(form.names), form)):
             values = _values_of(task, results, is_of_0_9_0=form.is_of_0_9_0)
             if values.keys() >= set(form.names):
-                key = role, form, _fingerprint(task, values, form)
+                key = role, form, self._fingerprint(task, results, values, form)
                 keys += [key] if key in self._index else []
         return keys
 
+    def _identify(self, call: EarlierCall, run: StoredRun) -> tuple[_Form, str]:
+        task = call.task
+        if call.fingerprint is not None:
+            digest, *kept_names = call.fingerprint.split()
+            return _Form(tuple(kept_names), is_of_0_9_0=True), digest
+        # The user has said which call this is, so its steps and its interruption outlast a change of other arguments.
+        is_half_done = call.steps or run.needs_manual_retry(task)
+        if is_half_done and (name := name_by_value(task, call.inputs, self._registry)):
+            return _Form((), is_by_value=True), name
+        values = _values_of(task, call.inputs, is_of_0_9_0=call.is_of_0_9_0)
+        function = self._registry.types.get(task.type)
+        signature = function.for_form(task.call_form).signature if function else None
+        renamed = values.keys() - signature.parameters.keys() if signature else set()
+        # With two renamed parameters, nothing would tell a call from the one with those values swapped.
+        names = values.keys() - renamed if len(renamed) == 1 else values.keys()
+        form = _Form(tuple(sorted(names)), call.is_of_0_9_0)
+        return form, self._fingerprint(task, call.inputs, values, form)
 
-def _identify(call: EarlierCall, registry: Registry) -> tuple[_Form, str]:
-    if call.fingerprint is not None:
-        digest, *names = call.fingerprint.split()
-        return _Form(tuple(names), is_of_0_9_0=True), digest
-    values = _values_of(call.task, call.inputs, is_of_0_9_0=call.is_of_0_9_0)
-    function = registry.types.get(call.task.type)
-    signature = function.for_form(call.task.call_form).signature if function else None
-    parameters = signature.parameters if signature else values
-    # With two renamed parameters, nothing would tell a call from the one with those values swapped.
-    is_one_renamed = len(values.keys() - parameters.keys()) == 1
-    form = _Form(
-        tuple(sorted(values.keys() & parameters.keys() if is_one_renamed else values)), call.is_of_0_9_0
-    )
-    return form, _fingerprint(call.task, values, form)
+    def _fingerprint(self, task: StoredTask, results: Results, values: dict[str, Any], form: _Form) -> str:
+        if form.is_by_value:
+            return name_by_value(task, results, self._registry) or ""
+        named = [values[name] for name in form.names]
+        renamed = [value for name, value in values.items() if name not in form.names]
+        if form.is_of_0_9_0:
+            return _digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
+        metadata = {name: text for name, text in task.metadata.items() if name not in self._ignored}
+        return _digest([json_text.unlimited_text([named, renamed], sort_keys=True), _keys_of(task), metadata])
 
 
 def _values_of(task: StoredTask, results: Results, *, is_of_0_9_0: bool) -> dict[str, Any]:
@@ -117,15 +145,6 @@ def _values_of(task: StoredTask, results: Results, *, is_of_0_9_0: bool) -> dict
         return filled(text or "", facts, results)[0]
     values: dict[str, Any] = json_text.decode(text or "")
     return values
-
-
-def _fingerprint(task: StoredTask, values: dict[str, Any], form: _Form) -> str:
-    named = [values[name] for name in form.names]
-    renamed = [value for name, value in values.items() if name not in form.names]
-    if form.is_of_0_9_0:
-        return _digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
-    text_of = partial(json_text.unlimited_text, sort_keys=True)
-    return _digest([text_of(named), sorted(map(text_of, renamed)), _keys_of(task)])
 
 
 def _keys_of(task: StoredTask) -> tuple[str | None, ...]:

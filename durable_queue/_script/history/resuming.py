@@ -1,7 +1,6 @@
 """Gives a new task what an equal call of an earlier start had reached."""
 
 from collections.abc import Callable
-from datetime import datetime
 
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.model.templates import output_ids
@@ -59,6 +58,18 @@ def as_new(task: StoredTask) -> StoredTask:
     )
 
 
+class NewIds(dict[str, str]):
+    """By the id that a call has had, the id of the task that has resumed it.
+
+    Attributes:
+        make: returns an unused id.
+    """
+
+    def __init__(self, make: Callable[[], str]) -> None:
+        super().__init__()
+        self.make = make
+
+
 async def resume(
     tx: Transaction,
     task: StoredTask,
@@ -66,7 +77,7 @@ async def resume(
     *,
     number: int,
     keeps_failure: bool,
-    new_id: Callable[[], str],
+    ids: NewIds,
 ) -> StoredTask:
     """Put the record of a ready task that resumes an earlier call, and return that record.
 
@@ -76,9 +87,10 @@ async def resume(
         call: the earlier call.
         number: its place in the history.
         keeps_failure: whether the task fails as the call did, although that call is not settled.
-        new_id: makes the id of a task.
+        ids: those of this start.
     """
     earlier = call.task
+    ids[earlier.id] = task.id
     takes_key = task.key is None and task.idempotency_key is None
     task = with_own_entry(task, call=number, has_kept_key=takes_key)
     task = changed(task, started_at=earlier.started_at or tx.now, attempts_reset=True)
@@ -90,15 +102,17 @@ async def resume(
     if call.has_finished or call.made:
         result = Completed(result_text=earlier.result_text, result_facts=earlier.result_facts, skipped=True)
         outcome = result if call.has_finished else Requeued(has_started=False)
-        made = _made_again(call, task, tx.now, new_id) if call.made else None
+        made = await _made_again(call, task, tx, ids) if call.made else None
         task = await conclude_with(tx, claim(tx, task), outcome, made, at=tx.now, jitter=0.5, keep_failures=0)
     if (call.is_settled or keeps_failure) and earlier.last_failure and task.status is TaskStatus.PENDING:
         # Without an event, because nothing has failed now.
         task = transitions.fail(transitions.claim(task, tx.now), earlier.last_failure, tx.now)
+    elif earlier.is_postponed:
+        task = changed(task, next_attempt_at=earlier.next_attempt_at)
     return tx.put(task)
 
 
-def _made_again(call: EarlierCall, parent: StoredTask, now: datetime, new_id: Callable[[], str]) -> NewTasks:
+async def _made_again(call: EarlierCall, parent: StoredTask, tx: Transaction, ids: NewIds) -> NewTasks:
     """Return the tasks that a call has made, as if its function had just made them. Their old ids are their names."""
     children = call.task.children if call.is_settled else None
     outputs = (
@@ -107,14 +121,19 @@ def _made_again(call: EarlierCall, parent: StoredTask, now: datetime, new_id: Ca
         else {}
     )
     names, spawned, drafts = {task.id for task in call.made}, set(call.spawned), []
+    # A clean-up depends on its spawner, say, which has another id now. The root keeps its id.
+    outside = {id_: ids.get(id_, id_) for task in call.made for id_ in task.depends_on if id_ not in names}
+    stored = await tx.get_many(set(outside.values()))
     for task in call.made:
         is_input = task.id not in outputs and task.id not in spawned
         is_child = task.id in outputs or (is_input and task.parent_id is not None)
         inputs = output_ids(task.payload_text)
-        depends_on = tuple(filter(names.__contains__, task.depends_on))
+        depends_on = tuple(
+            outside.get(id_, id_) for id_ in task.depends_on if id_ in names or outside[id_] in stored
+        )
         record = changed(
-            transitions.with_new_time(task, now),
-            id=new_id() if task.key is None else task.id,
+            transitions.with_new_time(task, tx.now),
+            id=ids.make() if task.key is None else task.id,
             parent_id=parent.id if is_child else None,
             is_input=is_input and not is_child,
             depends_on=depends_on,
@@ -127,7 +146,7 @@ def _made_again(call: EarlierCall, parent: StoredTask, now: datetime, new_id: Ca
         drafts=drafts,
         template=call.task.result_text if children else None,
         outputs=outputs,
-        created_at=max(now, parent.created_at),
+        created_at=max(tx.now, parent.created_at),
         ids_may_repeat=False,
         priority=parent.priority,
         result_facts=call.task.result_facts if children else None,

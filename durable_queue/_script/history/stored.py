@@ -69,11 +69,13 @@ class History:
     Attributes:
         calls: oldest first.
         shapes: by function and shape, how many calls a start has stored that are not settled.
+        inherited: the names in the metadata of the roots. These may change with each start, as the id of a trace does.
         owed: by function, how many calls are unfinished.
     """
 
     calls: list[EarlierCall] = attrs.Factory(list)
     shapes: dict[str, Counter[str]] = attrs.Factory(dict)
+    inherited: list[str] = attrs.Factory(list)
     owed: Counter[str] = attrs.Factory(Counter)
 
     def __bool__(self) -> bool:
@@ -91,7 +93,12 @@ class History:
             fields["made"] = [StoredTask.from_texts(*texts) for texts in fields.get("made", ())]
             fields["inputs"] = {id_: results[index] for id_, index in fields.get("inputs", {}).items()}
         shapes = {function: Counter(numbers) for function, numbers in data["shapes"].items()}
-        return cls([EarlierCall(**fields) for fields in data["calls"]], shapes, Counter(data["owed"]))
+        return cls(
+            [EarlierCall(**fields) for fields in data["calls"]],
+            shapes,
+            data["inherited"],
+            Counter(data["owed"]),
+        )
 
     async def write(self, tx: Transaction, metadata: Mapping[str, str]) -> list[str]:
         """Store it in new tasks, and return their ids. They are held and not ended, so no purge deletes them."""
@@ -123,5 +130,11 @@ class History:
                 id_: results.setdefault(one, len(results)) for id_, one in call.inputs.items()
             }
             calls.append({name: value for name, value in fields.items() if value})
-        data = {"calls": calls, "results": list(results), "shapes": self.shapes, "owed": self.owed}
+        data = {
+            "calls": calls,
+            "results": list(results),
+            "shapes": self.shapes,
+            "inherited": self.inherited,
+            "owed": self.owed,
+        }
         return json.dumps(data, separators=(",", ":"))

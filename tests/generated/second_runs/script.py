@@ -173,7 +173,13 @@ def returning() -> list[str]:
 @task
 def spawning() -> list[str]:
     for row in read_rows():
-        TaskContext.current().spawn(call_for(row))
+        # A call that takes outputs has no place in an order, and a wrong row would stop all behind it.
+        has_place = (
+            PLAN["form"] == "ordered" and not row.startswith(("save", "post", "file_away")) and "!" not in row
+        )
+        TaskContext.current().spawn(
+            call_for(row), **({"group": "all", "in_order": True} if has_place else {})
+        )
     return read_rows()
 
 
@@ -181,6 +187,7 @@ def main():
     roots = {
         "returning": returning.bind,
         "spawning": spawning.bind,
+        "ordered": spawning.bind,
         "list": lambda: list(map(call_for, read_rows())),
     }
     try:

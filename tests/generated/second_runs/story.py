@@ -46,7 +46,7 @@ class Story:
         self.names = (f"{self.random.choice(self.kinds)}-{number}" for number in range(1000))
         self.plan = {
             "rows": [],
-            "form": self.random.choice(["returning", "spawning", "list"]),
+            "form": self.random.choice(["returning", "spawning", "ordered", "list"]),
             "slots": self.random.choice([1, 1, 3]),
             "key": self.random.choice([None, None, new_key()]),
             "accepts": False,

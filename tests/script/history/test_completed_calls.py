@@ -1,10 +1,12 @@
 """Until a run has returned, a completed call without a cache is not repeated."""
 
 import itertools
+import sys
 import threading
-from contextlib import closing
+import time
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -225,7 +227,7 @@ def poll() -> str:
     return ""
 
 
-def test_a_call_that_has_spawned_and_is_postponed_keeps_its_spawned_task(store):
+def test_a_call_that_has_spawned_and_is_postponed_keeps_its_spawned_task_and_its_time(store):
     """S30.17."""
 
     def interrupt(counts):
@@ -237,8 +239,30 @@ def test_a_call_that_has_spawned_and_is_postponed_keeps_its_spawned_task(store):
         run([poll.bind()], store, progress=interrupt, tasks=[poll, upper])
     world.reset()
 
-    assert run([poll.bind()], store, tasks=[poll, upper]) == ["done"]
-    assert world.taken() == ["b"]
+    clock = FakeQueueClock(datetime.now(UTC))
+    before = clock.now()
+
+    assert run([poll.bind()], store, tasks=[poll, upper], clock=clock) == ["done"]
+    assert (world.taken(), clock.now() - before > timedelta(minutes=50)) == (["b"], True)
+
+
+@task
+def job() -> list[str]:
+    context = TaskContext.current()
+    context.spawn(upper.bind("announce"), depends_on=[context.task_id])
+    return [upper.bind(word).output for word in "ab"]
+
+
+def test_a_spawned_task_still_waits_for_its_spawner(store):
+    """S30.3."""
+    fail([job.bind()], store, "b")
+    world.broken.add("b")
+    with pytest.raises(TaskFailedError):
+        run([job.bind()], store)
+    world.broken.clear()
+
+    run([job.bind()], store)
+    assert world.calls == ["b", "b", "announce"]
 
 
 @pytest.mark.parametrize("cache", [False, True])
@@ -300,6 +324,62 @@ def test_a_completed_call_waits_for_no_rate_gate_or_delay():
         "xyzB"
     )
     assert clock.now() - before < timedelta(minutes=1)
+
+
+def test_a_completed_call_does_not_expire_and_an_unfinished_one_does(store):
+    """S30.3."""
+    clock = FakeQueueClock()
+    calls = [upper.bind(word).options(try_until=clock.now() + timedelta(hours=1)) for word in "ab"]
+    fail(calls, store, "b", clock=clock)
+    clock.advance(7200)
+
+    assert run([calls[0], calls[1].output_or("late")], store, clock=clock) == ["A", "late"]
+    assert world.taken() == []
+
+
+def test_the_delay_of_a_completed_call_leaves_no_timer(store):
+    """S30.3: `drain` would wait for it."""
+    fail([upper.bind("a"), upper.bind("b")], store, "b")
+    began = time.monotonic()
+
+    run([upper.bind("a").options(delay=9), upper.bind("b")], store)
+    assert time.monotonic() - began < 8
+
+
+@task
+def ordered(words: list[str]) -> None:
+    for word in words:
+        TaskContext.current().spawn(upper.bind(word), group="all", in_order=True)
+
+
+@pytest.mark.parametrize("words", ["xabc", "axbc"])
+def test_a_completed_call_that_waits_behind_a_new_one_is_not_repeated(store, words):
+    """S30.3: it has found its earlier call long before its turn."""
+    fail(ordered.bind(list("abc")), store, "c", tasks=[ordered, upper])
+
+    run(ordered.bind(list(words)), store, tasks=[ordered, upper])
+    assert world.calls == ["x", "c"]
+
+
+@pytest.mark.parametrize("is_once", [False, True])
+def test_cache_by_tells_which_call_is_half_done(is_once):
+    """S30.4: its other argument has changed."""
+
+    @task(cache_by=lambda name: name, rerun_interrupted=not is_once)
+    async def send(name: str, text: str) -> str:
+        if not is_once:
+            await TaskContext.current().step("charge", world.enter, "step")
+        world.enter(name)
+        return text
+
+    world.hooks["a"] = sys.exit
+    with pytest.raises(SystemExit):
+        run([send.bind("a", "old")], "run.db", tasks=[send])
+    world.reset()
+
+    with pytest.raises(TaskFailedError, match="interrupted") if is_once else nullcontext():
+        assert run([send.bind("a", "new")], "run.db", tasks=[send]) == ["new"]
+    assert world.calls == ([] if is_once else ["a"])
 
 
 def test_only_the_items_that_are_left_make_a_batch(store):

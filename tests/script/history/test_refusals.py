@@ -139,6 +139,49 @@ def test_a_call_is_not_taken_for_its_mirror_image_after_two_renames(edited):
         edited(source.format("payer", "payee"), "[pay.bind('ann', 'bob')]")
 
 
+def test_other_metadata_makes_another_call_unless_it_is_inherited(store):
+    """S30.4."""
+
+    def root(trace):
+        return each.bind(["a", "b"]).options(metadata={"trace": trace})
+
+    fail(root("first"), store, "b")
+    assert (run(root("second"), store), world.taken()) == (["A", "B"], ["b", "each"])
+
+    fail([upper.bind("a").options(metadata={"to": "ada"}), upper.bind("b")], store, "b")
+    with pytest.raises(QueueStateError, match="1 new call of upper"):
+        run([upper.bind("a").options(metadata={"to": "bob"}), upper.bind("b")], store)
+
+
+@task
+def sync(source: str, target: str, month: tuple[int, int]) -> list[str]:
+    return [upper.bind(word).output for word in "ab"]
+
+
+@pytest.mark.parametrize("other", [("y", "x", (2026, 1)), ("x", "y", (2026, 2))], ids=["swapped", "tuple"])
+def test_these_arguments_make_another_run_too(store, other):
+    """S30.5."""
+    fail(sync.bind("x", "y", (2026, 1)), store, "b")
+
+    with pytest.raises(QueueStateError, match="other arguments of the root"):
+        run(sync.bind(*other), store)
+
+
+def test_a_run_goes_on_without_its_deleted_tasks_if_that_is_accepted(store):
+    """S30.15: the first purge takes a failed task, and the second the history."""
+    calls = [upper.bind("a"), upper.bind("b")]
+    for status in "failed", "cancelled":
+        fail(calls, store, "b", accept_changes=True)
+        with closing(BlockingQueue(store)) as queue:
+            for one in queue.get_tasks(status="pending"):
+                queue.cancel(one.id)
+            queue.purge(statuses=[status])
+        with pytest.raises(QueueStateError, match=r"tasks were deleted.*accept_changes=True"):
+            run(calls, store)
+
+    assert (run(calls, store, accept_changes=True), world.taken()) == (["A", "B"], ["b"])
+
+
 def test_a_stored_step_is_protected_too(store):
     """S30.5."""
     fail([with_step.bind("b")], store, "b")
@@ -315,7 +358,7 @@ def test_dropped_calls_are_counted_and_corrected_ones_are_not(store, capsys, wor
     run(each.bind(list(words)), store)
 
     said = (
-        f"The run has left out {number} of upper that the script no longer asks for. If the root has an effect of its "
-        "own, such as emptying an inbox, give it rerun_interrupted=False.\n"
+        f"The run has left out {number} of upper that the script no longer asks for. If the run takes its rows out of "
+        "its input, as from an inbox, give the root rerun_interrupted=False.\n"
     )
     assert capsys.readouterr().err == (said if number else "")
