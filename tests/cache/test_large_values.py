@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from durable_queue._cache.code.parts import Parts
-from durable_queue._script.edits.outline import Outline
 
 pytestmark = pytest.mark.medium
 
@@ -19,10 +18,8 @@ def texts(count=300):
     return [f"{number} é".ljust(SIZE // count) for number in range(count)]
 
 
-def digests_of(value):
-    """Return the digest that `run` takes of a variable, and the one that the cache takes."""
-    walks = Outline(lambda: None, 1, {}), Parts(lambda: None)
-    return " ".join(walk.digest_again(value) for walk in walks)
+def digest_of(value):
+    return Parts(lambda: None).digest_again(value)
 
 
 VALUES = {
@@ -39,24 +36,24 @@ VALUES = {
     "too many digits at the end": lambda: [*[ODD * 300] * 60, 10**5_000],
 }
 EXPECTED = {
-    "text": "1b56f648e8652186 1b56f648e8652186",
-    "bytes": "e26a9bafd225057f e26a9bafd225057f",
-    "tuple of one": "95df82e7561d59c8 95df82e7561d59c8",
-    "quotes": "a2c077be7d7bab81 a2c077be7d7bab81",
-    "quotes in bytes": "a527a5adc5149c65 a527a5adc5149c65",
-    "written twice": "eba154fec58853ab 96459750e7cc0522",
-    "keys": "bf357ba8262e9032 93089715a89fbf20",
-    "rows": "0353a3abf7ac365e 2c97c31550bcce16",
-    "set": "dae3722b05d10c4c b6e8b442ba020e9d",
-    "no JSON at the end": "43157d9f974d49ae 43157d9f974d49ae",
-    "too many digits at the end": "d6710fd3d0ea55a2 d6710fd3d0ea55a2",
+    "text": "1b56f648e8652186",
+    "bytes": "e26a9bafd225057f",
+    "tuple of one": "95df82e7561d59c8",
+    "quotes": "a2c077be7d7bab81",
+    "quotes in bytes": "a527a5adc5149c65",
+    "written twice": "96459750e7cc0522",
+    "keys": "93089715a89fbf20",
+    "rows": "2c97c31550bcce16",
+    "set": "b6e8b442ba020e9d",
+    "no JSON at the end": "43157d9f974d49ae",
+    "too many digits at the end": "d6710fd3d0ea55a2",
 }
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_a_large_value_keeps_its_digests(name):
+def test_a_large_value_keeps_its_digest(name):
     """S29.20."""
-    assert digests_of(VALUES[name]()) == EXPECTED[name]
+    assert digest_of(VALUES[name]()) == EXPECTED[name]
 
 
 SHAPES = {
@@ -79,7 +76,7 @@ def test_a_digest_takes_far_less_memory_than_the_value(shape, monkeypatch):
 
     tracemalloc.start()
     try:
-        digests_of(value)
+        digest_of(value)
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -100,6 +97,6 @@ def test_the_keys_of_a_long_dict_are_not_hashed_again():
     value = {Key(number): number for number in range(60)}
     hashed.clear()
 
-    digests_of(value)
+    digest_of(value)
 
     assert hashed == []

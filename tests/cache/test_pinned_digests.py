@@ -7,7 +7,6 @@ the earlier release computes them again with this very Python.
 import importlib
 import json
 import sys
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,6 @@ from durable_queue import MemoryQueueStorage
 from durable_queue._cache import calls
 from durable_queue._cache.code import code
 from durable_queue._cache.code.earlier_releases import PartsOf090
-from durable_queue._script import lists, marks
 from durable_queue.storage import CacheEntry
 from durable_queue.testing import FAKE_START
 from tests.earlier_releases.releases import COMMITS, output_of
@@ -35,14 +33,6 @@ def computed_by(release, module, function):
 
 
 @pytest.fixture
-def earlier_marks(monkeypatch):
-    """Has `run` store the mark under which it looks for a run of the releases up to 0.9.0."""
-    earlier = partial(marks.identity_of, is_earlier=True)
-    for module in marks, lists:
-        monkeypatch.setattr(module, "identity_of", earlier)
-
-
-@pytest.fixture
 def earlier_digests(monkeypatch):
     """Has the cache store the digests with which it compares an entry of the releases up to 0.9.0."""
     monkeypatch.setattr(code, "CachedParts", PartsOf090)
@@ -50,7 +40,7 @@ def earlier_digests(monkeypatch):
     monkeypatch.setattr(calls.CachedCall, "is_refused", False)
 
 
-def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks, earlier_digests):
+def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_digests):
     """S29.20."""
     monkeypatch.syspath_prepend(PINNED)
     file = PINNED / f"{PYTHON}.json"
@@ -65,7 +55,7 @@ def test_a_varied_program_has_the_digests_of_0_5_0(monkeypatch, earlier_marks, e
 
 
 @pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
-def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, earlier_marks, earlier_digests, python):
+def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, earlier_digests, python):
     """S29.20: only the digests of code may change with Python, because `cache="arguments"` needs all others."""
     monkeypatch.syspath_prepend(PINNED)
 
@@ -73,7 +63,7 @@ def test_entries_and_runs_of_an_older_python_are_found(monkeypatch, earlier_mark
         return {
             name: value["name"] if isinstance(value, dict) else value
             for name, value in digests.items()
-            if not name.startswith("outline") and not (IS_WINDOWS and name.endswith(OF_POSIX))
+            if not (IS_WINDOWS and name.endswith(OF_POSIX))
         }
 
     found = importlib.import_module("pinned_digests").stored_digests()
@@ -92,26 +82,6 @@ def test_cache_by_takes_the_entries_of_0_6_0(monkeypatch):
     monkeypatch.setattr(program, "MemoryQueueStorage", lambda: storage)
 
     assert program.stored_entries() == expected
-
-
-@pytest.mark.medium
-def test_lists_have_the_roots_of_0_7_0(monkeypatch, earlier_marks):
-    """S29.20: with another digest or other ranks, `run` would refuse an unfinished list or swap its results."""
-    monkeypatch.syspath_prepend(PINNED)
-
-    found = importlib.import_module("pinned_lists").stored_roots()
-
-    assert found == json.loads((PINNED / "lists.json").read_text())
-
-
-def test_runs_keep_their_marks(monkeypatch):
-    """S29.20: these are the marks of the releases after 0.9.0."""
-    monkeypatch.syspath_prepend(PINNED)
-
-    assert (
-        importlib.import_module("pinned_digests").stored_digests()["mark of the call"] == "f51b527116912ac9"
-    )
-    assert importlib.import_module("pinned_lists").stored_roots()["a default"][2] == "0b7ab2a0f61bee16"
 
 
 def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):

@@ -160,8 +160,8 @@ tool = Tool()
     assert [edited(source, call.format(weight)).result for weight in (1, 2)] == [1, 2]
 
 
-def test_a_run_that_goes_on_notices_an_edit_that_was_undone(edited):
-    """S29.8, S30.13: the cache has a result that fits, but the stored task has another."""
+def test_an_unfinished_run_goes_back_to_the_result_from_before_an_edit(edited):
+    """S29.8, S30.2: the cache has a result that fits, and the task of the last start has another."""
     root = """
 @task
 def mail() -> int:
@@ -178,9 +178,10 @@ def last(result: object, _mail: int) -> object:
         edited(with_model("b") + root, call)
     world.broken.clear()
 
-    lines = edited(with_model("a") + root, call).lines
+    last = edited(with_model("a") + root, call)
 
-    assert any(line.startswith("MODEL has changed, but the finished calls of f are") for line in lines)
+    assert last.result == "a"
+    assert f"f takes its results from before the change of MODEL.{NO_EFFECTS}" in last.lines
 
 
 @pytest.mark.slow

@@ -17,7 +17,7 @@ from durable_queue import MemoryQueueStorage, TaskFailedError, run
 
 
 def stored_digests():
-    """Return the entries by the labels of their calls, and what `run` knows an unfinished run by."""
+    """Return the entries by the labels of their calls, and what a run knows its working directory by."""
     storage = MemoryQueueStorage()
     # The working directory is a part of some digests.
     with chdir("/"), patch.dict(os.environ, PINNED_MODEL="small"), suppress(TaskFailedError):
@@ -26,9 +26,7 @@ def stored_digests():
         run(everything.bind(Row(1, Size.LARGE, ["ä"]), fails=True), storage, tasks=TASKS)
     found = dict(_entries_in(storage))
     [root] = [task for task in asyncio.run(storage.get_all()) if task.type == "everything"]
-    found["mark of the call"], found["mark of the folder"] = root.metadata["durable_queue.run"].split()
-    for name, function in json.loads(root.metadata["durable_queue.record"])["functions"].items():
-        found[f"outline of {name}"] = function["digests"]
+    found["mark of the folder"] = root.metadata["durable_queue.run"].split()[1]
     return found
 
 
