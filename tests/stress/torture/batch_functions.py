@@ -61,7 +61,7 @@ async def stamp(items: list[str], ink: str) -> list[str | Exception]:
 @task(type="upper", cache=True)
 @batched(SIZE)
 def upper(items: list[str]) -> list[str]:
-    # A cached call gets a new key when its run begins anew.
+    # A cached call gets a new key at each start of its run.
     note("call", function="upper", items=items, ink=None, keys=None, raises=False)
     return [item.upper() for item in items]
 

@@ -27,7 +27,7 @@ def root(name: str) -> str:
     note(name)
     loud = {one.stem: shout.bind(f"shout {one.stem}", one, one.with_suffix(".out")) for one in sources()}
     texts = [read.bind(f"read {stem}", call.output).output for stem, call in loud.items()]
-    # Whether this has completed decides whether a failed run goes on or begins anew.
+    # This completes at a start that fails, so the next start has a settled call.
     first = announce.bind("announce", texts[0]).output
     return publish.bind("publish", first, join.bind("join", texts).output).output
 
@@ -70,7 +70,7 @@ class Act(NamedTuple):
 
     Attributes:
         edits: the files that are written before it; None deletes one.
-        calls: the calls that it makes if nothing kills it. All others are hits, or have completed before.
+        calls: the calls that it makes if nothing kills it. All others are hits, or are settled.
         result: what the plain program returns; None if it fails.
     """
 
@@ -89,12 +89,12 @@ STORY = {
         {"root", "shout a", *_both_stages("bcde")},
         None,
     ),
-    "anew": Act(
+    "failing-again": Act(
         {"a.in": "a", "f.in": CORRUPT},
         {"root", "announce", "shout f", *_both_stages("a")},
         None,
     ),
-    "going-on": Act({"f.in": "f"}, {"join", "publish", *_both_stages("f")}, "A: A B C D E F"),
+    "returning": Act({"f.in": "f"}, {"root", "join", "publish", *_both_stages("f")}, "A: A B C D E F"),
     # The deleted file is made again with the same contents, so the call that reads it stays a hit.
     "changed": Act(
         {"c.in": "cc", "f.out": None}, {"join", "shout f", *UNCACHED, *_both_stages("c")}, "A: A B CC D E F"

@@ -11,7 +11,8 @@ from durable_queue import TaskContext, task
 from tests.stress.torture.script import note
 
 ROOT = "root"
-PAYMENTS = ["charge twice", "charge twice", "charge once", "charge in a step", "settle"]
+_UNLUCKY = ["charge twice", "charge twice", "charge once", "charge in a step", "settle"]
+PAYMENTS = ["charge early", *_UNLUCKY]
 MAILS = ["mail a", "mail b", "mail c"]
 ONCE_FOR_ALL_RUNS = {"settle", *MAILS}
 """The calls with `cache_by`."""
@@ -71,13 +72,13 @@ def _files(host: str, lost: list[str], left_out: str = "") -> dict[str, str]:
     return {"host": host, "lost": "\n".join(lost), "left out": left_out}
 
 
-FIRST = _files("first", [*PAYMENTS, "mail b", "mail c"])
-"""The files of the first run, which leaves keys to keep and a completed mail."""
+FIRST = _files("first", [*_UNLUCKY, "mail b", "mail c"])
+"""The files of the first run, which leaves keys to keep, a settled payment and a completed mail."""
 
 STORY = {
-    # The key of the call that is left out has to outlast this beginning.
-    "failing-again": _files("second", [*PAYMENTS, "mail c"], left_out="charge once"),
+    # The key of the call that is left out has to outlast this start.
+    "failing-again": _files("second", [*_UNLUCKY, "mail c"], left_out="charge once"),
     "returning": _files("third", []),
     "after-a-return": _files("fourth", []),
 }
-"""The files of the runs that are killed. Each of them begins anew."""
+"""The files of the runs that are killed."""
