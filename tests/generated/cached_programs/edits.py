@@ -77,13 +77,13 @@ class Editor:
             self._change_cache: 4,
             self._change_version: 1.5,
             self._change_default: 1.5,
-            self._change_option: 1,
+            self._change_option: 5 if is_unfinished else 1,
             self._add_comment: 1,
         }
         count = self._chance.choice([0, 1, 1, 1, 2, 2, 3])
         edits = self._chance.choices(list(weights), list(weights.values()), k=count)
-        # A new beginning then asks for fewer calls.
-        if is_unfinished and self._chance.random() < 0.15:
+        # The next start then asks for fewer calls.
+        if is_unfinished and self._chance.random() < 0.25:
             edits.append(self._delete_input)
         if any(one.is_refused for one in self._program.functions) and self._chance.random() < 0.7:
             edits.insert(0, self._follow_refusals)
@@ -137,8 +137,7 @@ class Editor:
         # After a failure, some users add the cache wherever it is missing.
         uncached = [one for one in program.functions if not one.cache]
         for function in uncached if self._chance.random() < 0.3 else [self._chance.choice(program.functions)]:
-            if not function.reads_flag:
-                function.cache = False if function.cache else program.draw_cache()
+            function.cache = False if function.cache else program.draw_cache()
         return f"the values of cache are {[one.cache for one in program.functions]}"
 
     def _change_version(self):

@@ -10,30 +10,18 @@ each call is judged with the arguments that its task has really got, even after 
 import json
 from collections import Counter
 from pathlib import Path
-from typing import NamedTuple
 from unittest.mock import patch
 
 from durable_queue import TaskStatus
 from tests.generated.cached_programs.differences import expect, require
-from tests.generated.cached_programs.model import Reason, Result, Value, outline_of
+from tests.generated.cached_programs.history import REPEATED, Asked
+from tests.generated.cached_programs.model import Reason, Value
 from tests.generated.cached_programs.output import GOES_BACK, RUNS_AGAIN, pieces_in
 from tests.generated.cached_programs.pieces import SET_IN_MAIN_BLOCK, reached_from, uncompared_names
 from tests.generated.cached_programs.programs import TWIN
 
 REFUSAL = "the cache cannot compare the contents of "
 NOT_REFUSED = "a function is called although it reads what cannot be compared"
-
-
-class Done(NamedTuple):
-    """A completed task."""
-
-    arguments: tuple
-    value: Value
-    was_cached: bool
-    outline: dict[str, int]
-    """That of its function when it completed."""
-    result: Result | None
-    """What it has taken from the cache or has put there."""
 
 
 def is_refusal(task):
@@ -44,34 +32,57 @@ class Judge:
     """Follows one run with the model, and raises at the first difference.
 
     Args:
-        story: has the program, the model of the cache, the stored tasks and those that had completed before.
+        story: has the program, the model of the cache, the history of the run and the stored tasks.
         run: what has happened.
         output: what the run has said.
         before: the contents of each file before the run.
+
+    Attributes:
+        asked: the calls that the root has stored, by name. Each comes after its inputs.
     """
 
     def __init__(self, story, run, output, before):
         self._story, self._output, self._counts = story, output, story.counts
         self._before, self._after = before, story.folders.states()
         self._begun = Counter(label for moment, label in run.trace if moment == "began")
-        self._seen = set()
+        self._seen, self._values, self.asked = set(), {}, {}
+        self._is_killed = run.ending == "kill"
 
     def call(self, name, plain_function, *arguments):
         """Stand for a call of the plain program. Return None if its task has not completed."""
-        label = arguments[0]
-        if label not in self._seen and _are_known(arguments):
+        story, label = self._story, arguments[0]
+        function, is_known = story.program.function_of(label), _are_known(arguments)
+        if label not in self._seen and is_known:
             self._seen.add(label)
-            self._judge_equal_calls(self._story.program.function_of(label), plain_function, arguments)
-        done = self._story.done.get(name)
-        return done and done.value.returned
+            self._judge_equal_calls(function, plain_function, arguments)
+        value = self._values.get(name)
+        if name in story.tasks:
+            inputs = story.program.inputs_of(label, story.folders.inputs())
+            option = arguments[-1] if function.takes_option else None
+            written = name, option, *(self.asked[one].written for one in inputs)
+            text = repr(arguments) if is_known else None
+            self.asked[name] = Asked(name, function, text, written, inputs, self._begun[label] > 0, value)
+        else:
+            require(not story.tasks, "a call of the plain program has no task", name)
+        return value and value.returned
 
     def finish(self):
         expect("a call that the plain program does not make", set(self._begun) - self._seen - {"root"}, set())
+        expect("the tasks", self._story.tasks.keys(), self.asked.keys())
+        expect("the calls of the root", self._begun["root"], 1)
         self._output.check()
 
     def _judge_equal_calls(self, function, plain_function, arguments):
         story, label = self._story, arguments[0]
-        tasks = [story.tasks[one] for one in (label, label + TWIN) if one in story.tasks.keys() - story.done]
+        tasks = [story.tasks[one] for one in (label, label + TWIN) if one in story.tasks]
+        settled = {
+            one.name: story.history.settled.get((function, one.name, repr(arguments))) for one in tasks
+        }
+        for task in (one for one in tasks if settled[one.name]):
+            self._judge_settled(
+                task, settled[task.name], function, has_begun=self._begun[label] >= len(tasks)
+            )
+        tasks = [one for one in tasks if not settled[one.name]]
         completed = [one for one in tasks if one.status is TaskStatus.COMPLETED]
         unfinished_calls = self._begun[label] - sum(not one.skipped for one in completed)
         is_plausible = 0 <= unfinished_calls <= len(tasks) - len(completed)
@@ -81,18 +92,32 @@ class Judge:
             call = self._look_up(function, arguments) if function.cache else None
             if task.skipped:
                 require(call, "an uncached call is skipped", label)
-                value, result = self._judge_hit(call, task, plain_function, arguments)
+                value = self._judge_hit(call, task, plain_function, arguments)
                 self._counts["equal calls that ran once"] += position and not completed[0].skipped
             else:
-                value, result = self._judge_miss(
-                    call, function, plain_function, arguments, is_twin=position > 0
-                )
-            story.done[task.name] = Done(arguments, value, bool(function.cache), outline_of(function), result)
+                value = self._judge_miss(call, function, plain_function, arguments, is_twin=position > 0)
+            self._values[task.name] = value
             self._compare(task, value)
         for task in filter(is_refusal, tasks):
             self._judge_refusal(function, task)
         if function.cache and len(completed) < len(tasks):
             self._judge_unfinished(self._look_up(function, arguments), label, has_begun=unfinished_calls > 0)
+
+    def _judge_settled(self, task, value, function, *, has_begun):
+        require(not has_begun, REPEATED, task.name)
+        if task.status is not TaskStatus.COMPLETED:
+            require(self._is_killed, "a settled call does not get its result", task.name)
+            return
+        require(task.skipped, REPEATED, task.name)
+        expect("the result of a settled call", _stored_result(task, value), value.returned)
+        self._values[task.name] = value
+        self._counts["settled calls"] += 1
+        self._counts["settled calls of newly cached functions"] += bool(function.cache)
+        if isinstance(path := value.returned, Path):
+            # The next stage reads the file as it is now, which an edit or another call may have changed.
+            path.unlink(missing_ok=True)
+            if path in self._before:
+                path.write_text(self._before[path])
 
     def _look_up(self, function, arguments):
         # Of the files among its arguments, a call writes only its target. The stage before it has written its source.
@@ -119,7 +144,7 @@ class Judge:
         call.take(result)
         if result.value.content is not None:
             result.value.returned.write_text(result.value.content)
-        return result.value, result
+        return result.value
 
     def _judge_miss(self, call, function, plain_function, arguments, *, is_twin):
         lost = _lost_in_pool(function)
@@ -127,7 +152,7 @@ class Judge:
             value = _value_of(plain_function, arguments)
         self._counts.update({"calls": 1, "calls in a pool": function.runs_in_process})
         if call is None:
-            return value, None
+            return value
         kind = "equal calls have both run" if is_twin else "a call is repeated although its result is kept"
         require(not call.fitting(), kind, arguments)
         require(not function.is_refused, NOT_REFUSED, arguments)
@@ -135,9 +160,9 @@ class Judge:
         if lost and function.cache is True:
             self._require_names(call, call.numbers | lost, arguments[0])
             self._output.allow_warning(function, set(lost), is_needed=True)
-            return value, None
+            return value
         call.keep(value, call.numbers | lost, self._after)
-        return value, call.results[0]
+        return value
 
     def _judge_unfinished(self, call, label, *, has_begun):
         """Allow for a task that may have been looked up, and has not completed."""

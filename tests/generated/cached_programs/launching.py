@@ -108,9 +108,9 @@ def _run_as_process(script, environment):
 
 
 def stored_tasks(folder):
-    """Return the tasks of the last run by their names, without the root."""
+    """Return the tasks of the last start by their names. The root and the history have none."""
     queue = BlockingQueue(SqliteQueueStorage(folder / probe.STORAGE))
     try:
-        return {task.name: task for task in queue.get_tasks() if task.type != "root"}
+        return {task.name: task for task in queue.get_tasks() if task.name}
     finally:
         queue.close()

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.generated.cached_programs.pieces import FILES, IMPORT, UNCOMPARED, reached_from
+from tests.generated.cached_programs.pieces import FILES, UNCOMPARED, reached_from
 from tests.generated.cached_programs.programs import Function
 
 KEPT = 3
 OWN_CODE, DEFAULT, VERSION = "its code", "the default of option", "version="
-UNKNOWN_CODE, OWN_FILES, A_FILE = "its code or globals", "its files", "a file"
+UNKNOWN_CODE, A_FILE = "its code or globals", "a file"
 
 
 def outline_of(function):
@@ -18,19 +18,6 @@ def outline_of(function):
     pieces = [one for one in reached_from(function) if one.kind not in (*FILES, UNCOMPARED)]
     own = {OWN_CODE: function.number, DEFAULT: function.default, VERSION: function.version or 1}
     return own | {one.name: one.number for one in pieces}
-
-
-def outline_of_root(program):
-    """A module that the root imports inside its code counts for the root only if no other function imports it too."""
-    shared = {
-        piece for function in program.functions for piece in reached_from(function) if piece.kind is IMPORT
-    }
-    names = {piece.name for piece in shared}
-    return {name: number for name, number in outline_of(program.root).items() if name not in names}
-
-
-def changes_since(outline, function):
-    return {name for name, number in outline_of(function).items() if number != outline[name]}
 
 
 class Value(NamedTuple):
@@ -120,10 +107,6 @@ class Call:
         return {
             path for one in results for path, then in one.own_files.items() if self._own_files[path] != then
         }
-
-    def reasons_against(self, result):
-        """Return what keeps the call from taking a result, its own files included."""
-        return self._obstacles(result) | ({OWN_FILES} if result.own_files != self._own_files else set())
 
     def changes_since_last_use(self):
         return self._differences_of_code(self.results[0]) or frozenset({A_FILE})

@@ -2,7 +2,6 @@
 
 A run has to say a thing once the call that it is about has got far enough. Before that it only may, because a kill or a
 failure can come between the look-up of a call and its end. A line that nothing calls for is a difference.
-The lines about the changes since an unfinished run come before any call, and so no fault excuses their absence.
 """
 
 import re
@@ -11,11 +10,10 @@ from pathlib import Path
 
 from tests.generated.cached_programs import probe
 from tests.generated.cached_programs.differences import require
-from tests.generated.cached_programs.model import OWN_CODE, OWN_FILES, Reason
+from tests.generated.cached_programs.model import Reason
 from tests.script.edited import ADVICE, NO_EFFECTS, OR_PYTHON
 
 RUNS_AGAIN, GOES_BACK = "runs again", "goes back"
-BEGINS_ANEW, IS_KEPT = "begins anew", "is kept"
 
 _SOME = "Some calls of "
 _LINES = {
@@ -25,20 +23,8 @@ _LINES = {
     GOES_BACK: rf"(?:{_SOME})?(\w+) (?:takes its|take their) results from before the change of (.+)\.(){NO_EFFECTS}",
 }
 _OWN_FILE = r"(\w+) runs again where a file has changed, beginning with (.+)\."
-_UNSET = " was set by root and is unset now"
-_CHANGES = [
-    (BEGINS_ANEW, rf"Beginning anew, because (.+?)(?:{_UNSET})?\.()"),
-    (IS_KEPT, r"(.+), but root is not called again, because .+ would be repeated\.()"),
-    (IS_KEPT, rf"(.+){_UNSET}, because finished calls are not repeated\.()"),
-    (IS_KEPT, r"(.+), but the finished calls of (.+) are not repeated\."),
-]
-"""The groups are what has changed, and the functions other than the root that this is said of."""
-_TO_BEGIN_ANEW = r" To begin anew( and repeat them)?, pass fresh=True\.$"
-_DROPPED = (
-    r"Beginning anew has dropped at least (\d+) unfinished calls? of (\w+), "
-    r"which the root did not ask for again\."
-)
-_AFTER_DROPPED = "That is fine if you have removed or corrected them."
+_SETTLED = r"Continuing an unfinished run: (\d+) finished calls? without a cache (?:is|are) not repeated\."
+_DROPPED = r"The run has left out (\d+) unfinished calls? of (\w+) that the script no longer asks for\. If the root .+"
 _MORE = r" and \d+ more"
 _PIECE = re.compile(r"PIECE_\d+")
 
@@ -48,34 +34,25 @@ class Output:
 
     Args:
         stderr: has the warnings of the log too.
-        follows_unfinished: whether the storage had an unfinished run.
-        has_fault: whether a task has failed or was killed, in this run or in that unfinished one.
+        has_fault: whether a task has failed or was killed, at this start or at an earlier one of its run.
 
     Attributes:
         lines: by topic and function, the reason that is given, and whether its list of names is shortened.
         files: by function, the file of one call that is given as the reason.
         named: by function, the pieces that its warnings name.
-        changes: by topic and function, what is said to have changed since the unfinished run.
-        dropped: by function, how many unfinished calls a new beginning is said to have dropped.
+        settled: how many settled calls it is said to have found.
+        dropped: by function, how many unfinished calls it is said to have left out.
     """
 
-    def __init__(self, stderr, *, follows_unfinished, has_fault):
+    def __init__(self, stderr, *, has_fault):
         self.lines, self.named = {}, defaultdict(set)
         self._allowed, self._needed = defaultdict(set), set()
         self.files, self._changed_files, self._needs_file = {}, defaultdict(set), set()
         self._may_name, self._must_name = defaultdict(set), defaultdict(set)
-        self.changes, self._has_shortened_changes = defaultdict(set), False
-        self.dropped, self._others = Counter(), []
-        readers = (
-            self._read_warning,
-            self._read_line,
-            self._read_file,
-            self._read_changes,
-            self._read_dropped,
-        )
+        self.settled, self.dropped, self._others = 0, Counter(), []
+        readers = self._read_warning, self._read_line, self._read_file, self._read_settled, self._read_dropped
         for line in stderr.splitlines():
-            is_expected = follows_unfinished and line.startswith("Continuing the run of ")
-            is_expected |= has_fault and line.startswith(probe.LOGGED_OF_TASK)
+            is_expected = has_fault and line.startswith(probe.LOGGED_OF_TASK)
             if not (is_expected or any(read(line) for read in readers)):
                 self._others.append(line)
 
@@ -104,36 +81,17 @@ class Output:
             return True
         return False
 
-    def _read_changes(self, line):
-        """Return whether it says what has changed since the unfinished run."""
-        for topic, pattern in _CHANGES:
-            if match := re.fullmatch(pattern, re.sub(_TO_BEGIN_ANEW, "", line)):
-                clause = re.sub(r"^(The files|A file in the result) of .+", OWN_FILES, match[1])
-                clause = re.sub(r" ha(s|ve) changed$", "", clause)
-                self._has_shortened_changes |= _is_shortened(line)
-                for function in _names_in(match[2] or "root"):
-                    self.changes[topic, function] |= _names_in(
-                        clause.replace(f"the code of {function}", OWN_CODE)
-                    )
-                return True
-        return False
+    def _read_settled(self, line):
+        """Return whether it counts the settled calls."""
+        if match := re.fullmatch(_SETTLED, line):
+            self.settled += int(match[1])
+        return bool(match)
 
     def _read_dropped(self, line):
-        """Return whether it names the dropped calls of a function, or is the advice that follows such lines."""
+        """Return whether it counts the dropped calls of a function."""
         if match := re.fullmatch(_DROPPED, line):
             self.dropped[match[2]] += int(match[1])
-            return True
-        return bool(self.dropped) and line.startswith(_AFTER_DROPPED)
-
-    def check_changes(self, needed, allowed):
-        """Compare `changes` with what the run had to name, and with what it might name."""
-        for key, names in needed.items():
-            said = self.changes.get(key, set())
-            is_named = names <= said or self._has_shortened_changes
-            require(is_named, "a change is not named", f"{key} {sorted(names - said)}")
-        for key, said in self.changes.items():
-            wrong = sorted(said - allowed.get(key, set()))
-            require(not wrong, "something is named that has not changed", f"{key} {wrong}")
+        return bool(match)
 
     def allow_line(self, topic, function, reasons, *, is_needed):
         self._allowed[topic, function.name] |= reasons

@@ -38,7 +38,7 @@ CODE = [
     Kind("@ = #", "@"),
     Kind("@ = {'a': [#]}", "@['a']"),
     Kind("@ = {'a', 'b', 'c#'}", "sorted(@)"),
-    IMPORT := Kind(
+    Kind(
         "def @():\n    import @_module\n    return @_module.get()",
         "@()",
         ("@_module.py", "def get():\n    return #\n"),
@@ -56,11 +56,11 @@ SETTINGS = [
 ]
 """These take their number from the environment."""
 
-NAMES_OF_FILES = [
+FILES = [
+    Kind("@ = Path('@.txt')", "@.read_text()", ("@.txt", "#")),
     Kind("@ = '@.txt'", "Path(@).read_text()", ("@.txt", "#")),
     Kind("def @():\n    return Path('@.txt').read_text()", "@()", ("@.txt", "#")),
 ]
-FILES = [Kind("@ = Path('@.txt')", "@.read_text()", ("@.txt", "#")), *NAMES_OF_FILES]
 """These read their number from a file."""
 
 # A `struct.Struct` would not do, because Python shows its size as an attribute.

@@ -88,7 +88,8 @@ def _main(root):
     from durable_queue import TaskFailedError, run  # noqa: PLC0415 - a pool process starts faster without it
 
     orders, logger = _orders(), logging.getLogger("durable_queue")
-    options = {"fresh": orders["fresh"], "progress": False, "max_concurrent_tasks": orders["slots"]}
+    options = {name: orders[name] for name in ("fresh", "accept_changes")}
+    options |= {"progress": False, "max_concurrent_tasks": orders["slots"]}
     try:
         with patch.multiple(logger, handlers=[ToStderr(logging.WARNING)], propagate=False):
             answer = "returned", run(root.bind("root", orders["option"]), STORAGE, **options)

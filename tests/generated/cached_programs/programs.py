@@ -16,7 +16,6 @@ from tests.generated.cached_programs.pieces import (
     SETTINGS,
     UNCOMPARED,
     Piece,
-    reached_from,
     uncompared_names,
 )
 
@@ -45,9 +44,6 @@ FUNCTIONS = {
 TWIN = " again"
 """Ends the name of the second of two equal calls."""
 
-FLAG = "FLAG"
-"""A global that the root sets to 1 for one of its children. It is 0 in a run that does not call the root."""
-
 MOST_UNCOMPARED = 3
 """An error would shorten a longer list of names."""
 
@@ -65,7 +61,6 @@ class Function:
     """Whether its calls give the parameter `option`, or leave it to the default."""
     is_called_twice: bool = False
     runs_in_process: bool = False
-    reads_flag: bool = False
     version: int | None = None
     default: int = 0
     number: int = 0
@@ -78,7 +73,7 @@ class Function:
 
     def dependencies(self):
         """Return an expression for a text of all that the function depends on."""
-        used = [one.expression_in(SCRIPT) for one in self.uses] + [FLAG] * self.reads_flag
+        used = [one.expression_in(SCRIPT) for one in self.uses]
         return f"repr([{self.number}, option, {', '.join(used)}])"
 
     def source(self, *, is_plain):
@@ -139,9 +134,7 @@ class Program:
         self.checks = [self._draw_function("check", 0)] if chance.random() < 0.4 else []
         self.last = self._draw_function("gather" if has_path else "join", 0)
         self.functions = [*self.checks, *self.stages, self.last]
-        # The specification leaves open whether an edit of a file is a change of the root.
-        uses = [one for one in self._some_pieces() if not _reads_file(one)]
-        self.root = Function("root", "root", uses)
+        self.root = Function("root", "root", self._some_pieces())
         if has_pool:
             name = self._next_name()
             self.pieces.append(Piece(name, SET_IN_MAIN_BLOCK, SCRIPT, number=chance.randint(0, 1)))
@@ -150,8 +143,6 @@ class Program:
                 function.runs_in_process = function is in_pool or chance.random() < 0.2
                 if chance.random() < 0.7:
                     function.uses.append(self.pieces[-1])
-        reader = chance.choice(self.functions)
-        reader.reads_flag = not (reader.cache or reader.runs_in_process) and chance.random() < 0.4
 
     def draw_cache(self):
         return "arguments" if self._chance.random() < self._share_of_arguments else True
@@ -187,6 +178,14 @@ class Program:
         each = [f"{one.name}-{file.name}" for file in inputs for one in (*self.checks, *self.stages)]
         return [*each, self.last.name]
 
+    def inputs_of(self, label, inputs):
+        """Return the labels of the calls whose results a call takes, given the input files."""
+        function = self.function_of(label)
+        if function is self.last:
+            return [f"{self.stages[-1].name}-{file.name}" for file in inputs]
+        before = self.stages[: self.stages.index(function)] if function in self.stages else []
+        return [label.replace(function.name, one.name) for one in before[-1:]]
+
     def environment(self):
         return {one.name: str(one.number) for one in self.pieces if one.kind in SETTINGS}
 
@@ -202,23 +201,17 @@ class Program:
         return PRELUDE + "".join(sorted(imports)) + "".join(f"{one.source()}\n" for one in pieces)
 
     def script(self, *, is_plain):
-        """Return the script.
-
-        The plain one makes each call through a global `plain(name, function, *arguments)`. Its root passes what it has
-        found through a global `planned(*values)`, which may return those of an earlier run.
-        """
+        """Return the script. The plain one makes each call through a global `plain(name, function, *arguments)`."""
 
         def calls(function, source):
             return function.calls(f"'{function.name}-' + file.name", source, is_plain=is_plain)
 
         for_file = [line for one in self.checks for line in (*calls(one, "file"), "others.append(value)")]
         for_file += ["value = file", *(line for one in self.stages for line in calls(one, "value"))]
-        found = f"inputs(), option + {self.root.number}, {self.root.dependencies()}"
         root = [
-            f"global {FLAG}",
-            f"{FLAG}, files, option, own = " + (f"planned({found})" if is_plain else f"1, {found}"),
+            f"option, own = option + {self.root.number}, {self.root.dependencies()}",
             "ends, others = [], []",
-            "for file in files:",
+            "for file in inputs():",
             *(f"    {line}" for line in (*for_file, "ends.append(value)")),
             *self.last.calls(repr(self.last.name), "ends", is_plain=is_plain),
             "return [value, own, *others]",
@@ -229,7 +222,6 @@ class Program:
                 "from tests.generated.cached_programs.probe import inputs, probe, text",
                 "" if is_plain else "from durable_queue import task",
                 self._module(SCRIPT, [*self.functions, self.root]),
-                f"{FLAG} = 0",
                 *(one.source(is_plain=is_plain) for one in self.functions),
                 "# A comment.\n" * self.root.comments + ("" if is_plain else "@task"),
                 "def root(label: str, option: int) -> list[str | None]:",
@@ -239,7 +231,3 @@ class Program:
                 *(f"    {line}" for line in (*main, "pass" if is_plain else "probe().main(root)")),
             ]
         )
-
-
-def _reads_file(piece):
-    return any(one.kind in FILES for one in (piece, *reached_from(piece)))

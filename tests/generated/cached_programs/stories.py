@@ -1,6 +1,6 @@
 """A story is a program with a row of runs, and edits between them. The plain program works in a folder beside it.
 
-`resuming` decides what each run starts from and what it has to name, and `judging` then checks its calls.
+`judging` checks each call of a start, and `history` what the earlier starts of its run mean for that start.
 
 The storage is asked which tasks have completed, because that depends on the moment of a kill. The results
 that it has for them are checked, and its cache entries are never read.
@@ -15,14 +15,14 @@ from random import Random
 from typing import NamedTuple
 
 from tests.generated.cached_programs import probe
-from tests.generated.cached_programs.differences import DifferenceError, expect
+from tests.generated.cached_programs.differences import DifferenceError, expect, require
 from tests.generated.cached_programs.edits import Editor, Folders
+from tests.generated.cached_programs.history import DROPPED, REFUSED, History
 from tests.generated.cached_programs.judging import Judge, is_refusal
 from tests.generated.cached_programs.launching import importing_from, launch, stored_tasks
-from tests.generated.cached_programs.model import Cache, outline_of_root
+from tests.generated.cached_programs.model import Cache
 from tests.generated.cached_programs.output import Output
 from tests.generated.cached_programs.programs import SCRIPT, Program
-from tests.generated.cached_programs.resuming import Resuming
 
 
 class Mix(NamedTuple):
@@ -65,9 +65,8 @@ class Story:
 
     Attributes:
         told: the edits, the runs and what those have said, for a report.
-        tasks: those of the last run by their names, while that run is judged or unfinished.
-        done: what the completed ones among them have got.
-        root_outline: that of the root when it was last called.
+        tasks: those of the last start, by their names.
+        history: that of the present run.
     """
 
     def __init__(self, seed, folder, counts, mix):
@@ -76,11 +75,8 @@ class Story:
         self.program = Program(chance, has_pool=chance.random() < mix.pools, share_of_arguments=mix.arguments)
         self.folders, self.cache, self.counts = Folders(folder), Cache(), counts
         self._editor = Editor(chance, self.program, self.folders)
-        self.told, self.tasks, self.done, self.root_outline = [], {}, {}, {}
-        self._is_unfinished = False
-        # By function, the unfinished uncached calls that new beginnings have deleted.
-        self._forgotten = Counter()
-        self._last_option, self._last_versions, self._inputs, self._plan = None, None, [], None
+        self.told, self.tasks, self.history = [], {}, History(counts)
+        self._ending, self._option = "returned", None
 
     def files(self):
         return self.program.files()
@@ -91,101 +87,85 @@ class Story:
         for number in range(self._mix.runs):
             self.folders.save(self.program)
             self._run(may_go_wrong=number < self._mix.runs - 1)
-            self.told += self._editor.edit_some(is_unfinished=self._is_unfinished)
+            self.told += self._editor.edit_some(is_unfinished=self._ending != "returned")
 
     def _run(self, *, may_go_wrong):
         is_process = self._chance.random() < self._mix.processes
         before, orders = self.folders.states(), self._draw_orders()
-        is_same_call = orders["option"] == self._last_option
-        if not (is_same_call or orders["fresh"]) and self._has_completed_uncached_task():
-            expect("the run of another call", self._launch(orders).ending, "QueueStateError")
-            self.counts["refusals"] += 1
-            orders["fresh"] = True
-        if orders["fresh"] or not is_same_call:
-            self._end_run()
-        resuming = Resuming(self, before)
-        goes_on = resuming.goes_on
-        if not goes_on:
-            self._forget_unfinished_calls()
-            self._inputs, self._plan, self.done = self.folders.inputs(), None, {}
-            self.root_outline = outline_of_root(self.program)
+        is_new = orders["fresh"] or self._ending == "returned"
+        is_another = not (orders["accept_changes"] or orders["option"] == self._option)
+        if is_another and not is_new and self.history.has_protected_calls():
+            self._refuse_another_run(orders)
+            return
+        if is_new or is_another:
+            self.history = History(self.counts)
+        history, self._option = self.history, orders["option"]
+        history.begin_start(accepts_changes=orders["accept_changes"])
         if may_go_wrong:
             orders["fault"] = self._draw_fault(is_process=is_process)
-        self.told.append(f"{'going on' if goes_on else 'run'}{' as a process' * is_process}: {orders}")
+        self.told.append(f"run{' as a process' * is_process}: {orders}")
 
         run = self._launch(orders, is_process=is_process)
-        self.told += [f"    {line}" for line in run.stderr.splitlines()]
+        self.told += [f"    {line}" for line in (*run.stderr.splitlines(), run.ending)]
         self.tasks = stored_tasks(self.folders.real)
         ending = "failure" if any(map(is_refusal, self.tasks.values())) else "returned"
         if any(probe.is_due(orders["fault"], *one) for one in run.trace):
             ending = orders["fault"][0]
-        has_fault = ending != "returned" or self._is_unfinished
-        output = Output(run.stderr, follows_unfinished=self._is_unfinished, has_fault=has_fault)
-        resuming.check(run, output)
-        expect("the ending", run.ending, ending)
+        output = Output(run.stderr, has_fault={ending, self._ending} != {"returned"})
         judge = Judge(self, run, output, before)
         expected = self._run_plain(orders, judge)
+        calls = list(judge.asked.values())
+        if history.check(calls, is_killed=ending == "kill"):
+            ending = REFUSED
+        require(run.ending == ending, "the ending", f"{run.ending} instead of {ending}: {run.result}")
         judge.finish()
-        self._check_dropped(output.dropped, is_needed=run.ending == "returned")
-        self._is_unfinished = run.ending != "returned"
-        if not self._is_unfinished:
+        expect("the number of settled calls", output.settled, len(history.settled))
+        if ending == "returned":
             expect("the result of the run", run.result, expected)
-            self._end_run()
-        self.counts.update({"runs": 1, "silent runs": not run.stderr, "continued runs": goes_on})
-        self.counts.update({"kills": run.ending == "kill", "failures": run.ending == "failure"})
+            history.check_dropped(calls, output.dropped)
+        else:
+            expect(DROPPED, output.dropped, {})
+            history.end_start(calls, ending)
+        self.counts.update({"runs": 1, "silent runs": not run.stderr, "refusals": ending == REFUSED})
+        self.counts.update({"kills": ending == "kill", "failures": ending == "failure"})
+        self.counts["accepted changes"] += self._ending == REFUSED and orders["accept_changes"]
         self.counts.update(f"lines that a function {topic}" for topic, _function in output.lines)
         self.counts["lines that name the file of a call"] += len(output.files)
-        self._last_option = orders["option"]
+        self._ending = ending
 
-    def _end_run(self):
-        self.tasks, self.done, self._forgotten = {}, {}, Counter()
-
-    def _forget_unfinished_calls(self):
-        """Add the calls that the last run has left unfinished. `tasks` still has the calls of that run."""
-        functions = map(self.program.function_of, self.tasks.keys() - self.done)
-        self._forgotten = self._not_made_again() + Counter(one.name for one in functions if not one.cache)
-
-    def _not_made_again(self):
-        return self._forgotten - Counter(self.program.function_of(name).name for name in self.tasks)
-
-    def _check_dropped(self, said, *, is_needed):
-        """Check the lines of S30.18 against the calls of the run that has just ended.
-
-        Only a run that returns has to print them here, because a fault may end a run before it has made all
-        its calls. `test_dropped_calls.py` requires them of a failed run whose root has finished.
-        """
-        if said or is_needed:
-            expect("the dropped calls", said, self._not_made_again())
-        self.counts["runs that named dropped calls"] += bool(said)
+    def _refuse_another_run(self, orders):
+        self.told.append(f"another run: {orders}")
+        run = self._launch(orders)
+        expect("the ending and the calls of another run", (run.ending, run.trace), (REFUSED, []))
+        self.counts["refusals of another run"] += 1
+        self._ending = REFUSED
 
     def _draw_orders(self):
-        versions = [one.version or 1 for one in self.program.functions]
-        # A stored task of another version would be migrated or parked, which is not the subject here.
-        needs_fresh = self._is_unfinished and versions != self._last_versions
-        self._last_versions = versions
+        chance, was_refused = self._chance, self._ending == REFUSED
+        fresh = chance.random() < (0.2 if was_refused else 0.05)
         return {
             "option": self._editor.option,
             "hash seed": self.folders.tick(),
-            "slots": self._chance.choice([1, 3]),
-            "fresh": self._chance.random() < 0.05 or needs_fresh,
+            "slots": chance.choice([1, 3]),
+            "fresh": fresh,
+            "accept_changes": not fresh and chance.random() < (0.7 if was_refused else 0.05),
             "fault": None,
         }
 
     def _draw_fault(self, *, is_process):
         chance = self._chance
-        # Only a run with an uncached task can go on.
+        # Only a run with an uncached task has a history, and that has to outlast several starts.
         share = 0.25 if all(one.cache for one in self.program.functions) else 0.45
+        if self.history.settled:
+            share = 0.65
         if chance.random() >= (0.7 if is_process else share):
             return None
         if chance.random() < 0.25:
             return ["failure", "began", probe.EVERY_CHILD]
-        label = chance.choice([*self.program.labels(self._inputs), "root"])
+        label = chance.choice([*self.program.labels(self.folders.inputs()), "root"])
         may_kill = is_process and (label == "root" or not self.program.function_of(label).runs_in_process)
         kind = "kill" if may_kill and chance.random() < 0.8 else "failure"
         return [kind, chance.choice(["began", "ended"]), label]
-
-    def _has_completed_uncached_task(self):
-        return any(not self.program.function_of(name).cache for name in self.done)
 
     # Running
 
@@ -199,14 +179,8 @@ class Story:
         return launch(self.folders.real / f"{SCRIPT}.py", self._environment(orders), is_process=is_process)
 
     def _run_plain(self, orders, judge):
-        names = {"__name__": "__main__", "plain": judge.call, "planned": self._planned}
+        names = {"__name__": "__main__", "plain": judge.call}
         environment = self._environment(orders | {"is_plain": True})
         with chdir(self.folders.plain), importing_from(self.folders.plain, environment):
             exec(self.program.script(is_plain=True), names)
             return names["root"]("root", orders["option"])
-
-    def _planned(self, *found):
-        """Return the flag and the values that the plain root works with: those of the root's last real call."""
-        is_called = self._plan is None
-        self._plan = self._plan or found
-        return int(is_called), *self._plan

@@ -34,9 +34,10 @@ class Entry(NamedTuple):
     Attributes:
         event: "began", "stepped", "returned", "failure", "kill" or "Ctrl+C".
         who: the account or the address.
-        values: the other arguments of the call, as a text.
+        values: those of its other arguments, without their names, as a text.
         by: the value of `cache_by` and the version, as a text; None if the call has no such value.
         key: the idempotency key or the step's key that the call sends.
+        explicit: the idempotency key, if the script has given it.
     """
 
     event: str
@@ -45,7 +46,7 @@ class Entry(NamedTuple):
     values: str
     by: str | None
     key: str
-    is_explicit: bool
+    explicit: str | None
     task_id: str
 
 
@@ -70,8 +71,8 @@ def _serve(function, who, values=(), *, by=None, in_step=False):
     """Take a request from the current task, and return its key as the receipt."""
     context = TaskContext.current()
     key = context.step_key("request") if in_step else context.idempotency_key
-    is_explicit = context.idempotency_key.startswith(EXPLICIT)
-    entry = Entry("", function, who, repr(values), by and repr(by), key, is_explicit, context.task_id)
+    explicit = context.idempotency_key if context.idempotency_key.startswith(EXPLICIT) else None
+    entry = Entry("", function, who, repr(values), by and repr(by), key, explicit, context.task_id)
     _write(entry, "began")
     if in_step:
         context.call(context.step("request", _answer, entry))
@@ -132,6 +133,7 @@ def _main(call):
         signal.signal(signal.SIGINT, signal.default_int_handler)
     options = {
         "fresh": orders["fresh"],
+        "accept_changes": orders["accept_changes"],
         "progress": False,
         "max_concurrent_tasks": orders["slots"],
         "max_interruptions": None,

@@ -16,7 +16,7 @@ GUEST = "guest"
 _CUSTOMERS = ["ann", "ann", "bob", "bob", "eve", GUEST]
 
 _TEXT = """\
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 
 from durable_queue import TaskContext, task
 from tests.generated.cached_programs.billing.outside import outside
@@ -40,21 +40,21 @@ def price(order: int) -> int:
 @task(retries=0{place})
 def charge(name: str, {cents}: int{defaults}) -> str:
     assert HOST, {remark}
-    return outside().serve("charge", name, dict({cents}={cents}), in_step={charge_has_step})
+    return outside().serve("charge", name, [{cents}], in_step={charge_has_step})
 
 
 @task(cache_by=lambda {row}: None if {row}.name == "guest" else {row}.name, version={version}, retries=0)
 def settle({row}: Row, {cents}: int{defaults}) -> str:
     assert HOST, {remark}
     by = None if {row}.name == "guest" else ({row}.name, {version})
-    return outside().serve("settle", {row}.name, dict({row}={row}, {cents}={cents}), by=by, in_step={settle_has_step})
+    return outside().serve("settle", {row}.name, [astuple({row}), {cents}], by=by, in_step={settle_has_step})
 
 
 @task(cache_by=lambda campaign, {row}: ({row}.name, campaign), version={version}, retries=0{place})
 def send({row}: Row, campaign: str, host: str{defaults}) -> None:
     assert HOST, {remark}
     by = {row}.name, campaign, {version}
-    outside().serve("send", {row}.name, dict({row}={row}, campaign=campaign, host=host), by=by)
+    outside().serve("send", {row}.name, [astuple({row}), campaign, host], by=by)
 
 
 @task(retries=0)
@@ -88,10 +88,16 @@ class Item(NamedTuple):
 
 
 class Planned(NamedTuple):
-    """A call that the root asks for; `by` is as in the ledger."""
+    """A call that the root asks for; `values` and `by` are as in the ledger."""
 
     item: Item
+    values: str
     by: str | None
+
+    @property
+    def identity(self):
+        """What equal calls have in common (S30.4)."""
+        return self.item.function, self.item.who, self.values, self.item.key
 
 
 class Script:
@@ -100,6 +106,7 @@ class Script:
     Attributes:
         is_tolerant: whether the root takes its outputs with `output_or`.
         month: the argument of the root.
+        with_steps: the functions that send their request in a step.
         pooled: the functions with ``run_in="process"``.
     """
 
@@ -108,7 +115,7 @@ class Script:
         self._functions = chance.choice([["charge"], ["settle"], ["charge", "settle"]]) * 2 + ["send"]
         self._has_step = {name: chance.random() < 0.4 for name in ("charge", "settle")}
         self._has_step["charge"] &= not has_pool
-        self.has_steps = any(self._has_step.values())
+        self.with_steps = {name for name, has_step in self._has_step.items() if has_step}
         self.pooled = ["charge", "send"] if has_pool else []
         self.is_tolerant, self.month = chance.random() < 0.2, 1
         self._counters = dict.fromkeys(
@@ -120,14 +127,24 @@ class Script:
 
     def plan(self):
         """Return the calls that the root asks for now."""
-        version, campaign = self._counters["version"], f"campaign {self._counters['campaign']}"
+        now = self._counters
+        version, campaign = now["version"], f"campaign {now['campaign']}"
 
         def by(item):
             if item.function == "send":
                 return repr((item.who, campaign, version))
             return repr((item.who, version)) if item.function == "settle" and item.who != GUEST else None
 
-        return [Planned(item, by(item)) for item in self._items]
+        def values(item):
+            row, cents = (item.who, *[0] * (now["columns"] - 1)), now["rate"] + item.order % 2
+            found = {
+                "charge": [cents],
+                "settle": [row, cents],
+                "send": [row, campaign, f"host {now['host']}"],
+            }
+            return repr(found[item.function])
+
+        return [Planned(item, values(item), by(item)) for item in self._items]
 
     def text(self):
         now = self._counters
@@ -165,25 +182,23 @@ class Script:
 
     # Edits
 
-    def edit(self, *, may_go_on, is_new_series):
+    def edit(self, *, is_new_series):
         """Make one edit, and return its name.
 
         Args:
-            may_go_on: whether the next run may use the stored calls, which then have to fit the functions.
-            is_new_series: whether the next run has nothing of the last. A stored task of another version would be
-                migrated or parked, which is not the subject here.
+            is_new_series: whether the next run has nothing of the last. Otherwise a call of another version would take
+                the key of a begun call (S30.17), and the laws would see two payments with one key.
         """
-        counters = ["host", "remark", "defaults", "campaign"]
+        counters = ["host", "remark", "defaults", "campaign", "names", "names", "columns", "rate"]
+        counters += ["version"] * 2 * is_new_series
         edits = [
             self._add_call,
             self._remove_call,
             self._shuffle,
             self._change_source_of_amount,
             self._give_key,
+            self._next_month,
         ]
-        if not may_go_on:
-            counters += ["names", "names", "columns", "rate", *["version"] * 2 * is_new_series]
-            edits.append(self._next_month)
         edit = self._chance.choice([*counters, *edits])
         if callable(edit):
             edit()
