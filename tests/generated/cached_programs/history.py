@@ -51,7 +51,7 @@ class History:
         self.settled, self._accepted, self._begun = {}, set(), set()
         self._stored, self._last = set(), []
         # The functions of the unfinished calls by their names, and how many calls the later starts have added.
-        self._unfinished, self._added, self._ever_cached = {}, Counter(), set()
+        self._unfinished, self._added = {}, Counter()
 
     def has_protected_calls(self):
         return bool(self.settled) or any(one.value and not one.function.cache for one in self._last)
@@ -112,13 +112,13 @@ class History:
     def check_dropped(self, calls, said):
         """Check what a start that returns has said of the unfinished calls that it has left out.
 
-        A call that was added may replace one that is left out. A function may be left unnamed if it has had a cache.
+        A call that was added may replace one that is left out.
         """
         self._count_added(calls)
         asked = {one.name for one in calls}
-        left_out = [one for name, one in self._unfinished.items() if name not in asked and not one.cache]
+        left_out = (one for name, one in self._unfinished.items() if name not in asked and not one.cache)
         most = Counter(one.name for one in left_out)
-        least = Counter(one.name for one in left_out if one not in self._ever_cached) - self._added
+        least = most - self._added
         require(least <= said <= most, DROPPED, f"{said}\n  expected: from {least} to {most}")
         self._counts["runs that named dropped calls"] += bool(said)
 
@@ -141,7 +141,6 @@ class History:
                 self._begun.add(call.identity)
         self._settle(one for one in calls if not one.function.cache or one.identity in self.settled)
         self._accepted -= {one.identity for one in calls if one.value}
-        self._ever_cached.update(one.function for one in calls if one.function.cache)
         self._last = calls
 
     def _count_added(self, calls):

@@ -89,7 +89,7 @@ def _main(root):
 
     orders, logger = _orders(), logging.getLogger("durable_queue")
     options = {name: orders[name] for name in ("fresh", "accept_changes")}
-    options |= {"progress": False, "max_concurrent_tasks": orders["slots"]}
+    options |= {"progress": False, "max_concurrent_tasks": orders["slots"], "max_interruptions": None}
     try:
         with patch.multiple(logger, handlers=[ToStderr(logging.WARNING)], propagate=False):
             answer = "returned", run(root.bind("root", orders["option"]), STORAGE, **options)
