@@ -15,6 +15,7 @@ from durable_queue import MemoryQueueStorage
 from durable_queue._cache import calls
 from durable_queue._cache.code import code
 from durable_queue._cache.code.earlier_releases import PartsOf090
+from durable_queue._script import renames
 from durable_queue.storage import CacheEntry
 from durable_queue.testing import FAKE_START
 from tests.earlier_releases.releases import COMMITS, output_of
@@ -81,7 +82,10 @@ def test_cache_by_takes_the_entries_of_0_6_0(monkeypatch):
         storage._entries[name] = CacheEntry(name, json.dumps(results), FAKE_START)
     monkeypatch.setattr(program, "MemoryQueueStorage", lambda: storage)
 
-    assert program.stored_entries() == expected
+    found = program.stored_entries()
+
+    del found[renames.ENTRY]
+    assert found == expected
 
 
 def test_a_batched_function_has_the_entries_of_0_8_0(monkeypatch):

@@ -178,11 +178,13 @@ async def test_forget_is_refused_without_a_key_that_is_in_use(make):
 
 
 @sqlite_only
-async def test_a_damaged_ring_is_refused_until_the_cache_is_given_up(make, storage):
+@pytest.mark.parametrize("is_deleted", [False, True])
+async def test_a_damaged_ring_is_refused_until_the_cache_is_given_up(make, storage, is_deleted):
     """S29.10: otherwise every call would run again in silence."""
     await hits(make(old))
     text = flipped((await stored(storage))[RING].text)
-    execute(storage.path, f"UPDATE remembered_calls SET text = '{text}' WHERE name = '{RING}'")
+    change = "DELETE FROM remembered_calls" if is_deleted else f"UPDATE remembered_calls SET text = '{text}'"
+    execute(storage.path, f"{change} WHERE name = '{RING}'")
 
     with pytest.raises(EncryptionError, match=r"purge\(statuses=\[\], cache=True\)"):
         await make(old).start()
