@@ -14,6 +14,7 @@ on, and ask for further calls. Usually the last missing call soon turns up. Othe
 `go_on_or_refuse` decides. A function is no longer watched once none of its further tasks can have an earlier call.
 """
 
+import math
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -49,6 +50,7 @@ class CatchUp:
         self._internals, self._run = parts.internals, StoredRun((), parts.registry)
         self._numbers = {call: number for number, call in enumerate(history.calls)}
         self._ids = NewIds(parts.internals.new_id)
+        self._turns = {call.turn for call in history.calls if call.turn}
         self._changed: set[str] = set()
         self._ready: dict[str, StoredTask] = {}
         self._let_go: set[str] = set()
@@ -83,11 +85,12 @@ class CatchUp:
 
     def observe(self, tx: Transaction) -> None:
         """Take note of the tasks that a transaction is about to store."""
-        for task_id, task, event, _ in tx.journal:
-            if task is None or task.type == marks.LIST:
+        if tx.new:
+            enqueued = [task for _, task, event, _ in tx.journal if task and event == "enqueued"]
+            self.matching.note_asked(enqueued, tx.spawners)
+        for task_id, task, *_ in tx.journal:
+            if task is None:
                 continue
-            if event == "enqueued":
-                self.matching.note_asked(task)
             is_unstarted = task.status in (TaskStatus.PENDING, TaskStatus.WAITING) and task.children is None
             if is_unstarted and task.type in self._ever_watched and task_id not in self._let_go:
                 self._changed.add(task_id)
@@ -99,7 +102,7 @@ class CatchUp:
         # It stays due if the storage fails.
         while self._is_due:
             self._internals.between_writes(self._compare)
-            if not (tasks := list(filter(self._may_go, self._ready.values()))):
+            if not (tasks := self._tasks_to_let_go()):
                 self._is_due = False
                 break
             if steps := self._steps_for(tasks):
@@ -141,6 +144,16 @@ class CatchUp:
         self._ready |= ready
         self._changed.clear()
 
+    def _tasks_to_let_go(self) -> list[StoredTask]:
+        """Return them in the order for the write. The spawned tasks of a call take their places when it resumes."""
+        tasks = list(filter(self._may_go, self._ready.values()))
+        if not self._turns:
+            return tasks
+        turns = {task.id: call.turn if (call := self.matching.calls[task.id]) else 0 for task in tasks}
+        first_absent = min(self._turns.difference(turns.values()), default=math.inf)
+        in_turn = (task for task in tasks if self._may_go_on or turns[task.id] < first_absent)
+        return sorted(in_turn, key=lambda task: turns[task.id])
+
     def _may_go(self, task: StoredTask) -> bool:
         call = self.matching.calls[task.id]
         if call is not None and call.is_settled:
@@ -160,7 +173,8 @@ class CatchUp:
 
     async def _release(self, tasks: Sequence[StoredTask], tx: Transaction) -> tuple[list[str], bool]:
         """Return the ids of the tasks that are let go, and whether that has made others ready."""
-        found = (await tx.get_many([task.id for task in tasks])).values()
+        stored_now = await tx.get_many([task.id for task in tasks])
+        found = filter(None, (stored_now.get(task.id) for task in tasks))
         # A task may have been put behind another one since it was read.
         pending = {task.id: task for task in found if task.status is TaskStatus.PENDING}
         ended, mark = [], len(tx.journal)
@@ -187,6 +201,7 @@ class CatchUp:
         # What the running calls make ready waits for the next tick, so that many tasks share a write.
         ids, self._is_due = answer
         self._let_go.update(ids)
+        self._turns.difference_update(call.turn for id_ in ids if (call := self.matching.calls[id_]))
         for task in tasks:
             del self._ready[task.id]
         if not (self.matching.missing or self._ready or self._changed - self._let_go):

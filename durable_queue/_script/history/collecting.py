@@ -14,7 +14,8 @@ from durable_queue._core.rules.transitions import changed, unparked, was_claimed
 from durable_queue._core.storage.capabilities import CacheEntry
 from durable_queue._core.storage.ordering import dependencies_first
 from durable_queue._core.util.json_text import JsonText
-from durable_queue._script.history.identity import name_by_value, shape_of
+from durable_queue._script.history.identity import name_by_value
+from durable_queue._script.history.outline import Outline
 from durable_queue._script.history.resuming import as_new
 from durable_queue._script.history.stored import EarlierCall, History
 from durable_queue._script.marks import LIST
@@ -52,12 +53,14 @@ class Collector:
         self._keeps_all = False
         if record.is_of_0_9_0 and run.root and (run.spawned or run.root.status is TaskStatus.COMPLETED):
             # That release has stored neither who has spawned a task, nor the steps of a root that has completed.
-            # So no finished function can be called anew, and the first of them stands for all that have spawned.
-            self._keeps_all = True
-            begun = [task for task in run.tasks.values() if was_claimed(task) and task.type != LIST]
-            self._spawned[next(filter(has_finished, begun), begun[0] if begun else run.root).id] = run.spawned
+            # So no finished function can be called anew.
+            self._keeps_all, self._spawned = True, _guess_spawners(run)
         self._settled = {task.id for task in run.tasks.values() if self._is_settled(task)}
         self._spawned_by_settled = {id_ for one in self._settled for id_ in self._spawned.get(one, ())}
+        self._last_turn = max((call.turn for call in history.calls), default=0)
+        self._outline = Outline()
+        self._equal: defaultdict[str, list[StoredTask]] = defaultdict(list)
+        self._places_of_shape: defaultdict[str, set[str]] = defaultdict(set)
 
     @property
     def has_lost_tasks(self) -> bool:
@@ -78,6 +81,7 @@ class Collector:
     async def collect(self, tx: Transaction) -> History:
         """Return the history with these tasks. The transaction gets the entries of `cache_by` that the cache lacks."""
         run, history = self._run, self._history
+        self._draw_outline()
         replaced = set(self._resumed.values())
         unasked = [call for call in history.calls if call not in replaced]
         calls = self._leave_to_cache([*unasked, *self._kept_keys(tx), *await self._calls(tx)], tx)
@@ -106,10 +110,28 @@ class Collector:
             is_settled = task.id in held_failures or task.id in self._settled
             if call := await self._call_of(task, tx, is_settled=is_settled):
                 call.is_accepted = task.parent_id in closed
+                self._add_position(call)
                 calls.append(call)
             if task.parent_id in closed or (call and is_settled and task.children and not call.task.children):
                 closed.add(task.id)
         return calls
+
+    def _draw_outline(self) -> None:
+        tasks = self._run.tasks
+        edges = {task.id: list(_inputs(task) & tasks.keys()) for task in tasks.values()}
+        self._outline.add([self._as_asked(tasks[id_]) for id_ in dependencies_first(edges)], self._spawned)
+        for id_, shape in self._outline.shapes.items():
+            self._equal[shape].append(tasks[id_])
+            self._places_of_shape[shape].add(self._outline.places[id_])
+
+    def _add_position(self, call: EarlierCall) -> None:
+        """Note how a call stands among the others. A call that has been resumed keeps what was known of it."""
+        task_id, resumed = call.task.id, self._resumed.get(call.task.id)
+        call.place = self._outline.places.get(task_id, "")
+        places = self._places_of_shape[self._outline.shapes.get(task_id, "")]
+        call.has_twin = len(places) > 1 or (resumed is not None and resumed.has_twin)
+        if ordered := [self._run.tasks[one.id].sequence for one in call.made if one.in_order]:
+            call.turn = (resumed.turn if resumed else 0) or self._last_turn + min(ordered)
 
     def _is_settled(self, task: StoredTask) -> bool:
         """Whether the function of a task has returned, and is not safe to call again."""
@@ -124,6 +146,10 @@ class Collector:
         if task is run.root:
             return False
         if not run.is_cached(task) or self._record.uncached is None or task.type in self._record.uncached:
+            return True
+        # A spawn is an effect. A child with a deduplication key counts as one, because it depends on the moment.
+        children = filter(None, map(run.tasks.get, task.children.ids if task.children else ()))
+        if task.id in self._spawned or any(child.deduplication_key for child in children):
             return True
         return run.has_cache_by(task) and (has_made_calls or "has_no_entry" in self._own[task.id])
 
@@ -195,7 +221,7 @@ class Collector:
         is_made_again = task.parent_id in self._settled or task.id in self._spawned_by_settled
         if task.deduplication_key is not None and is_made_again and has_finished(task):
             # It has freed its key. If it held that key again, it would stand for later calls that have to run.
-            task = changed(task, deduplication_key=None, key=task.id)
+            task = changed(task, deduplication_key=None, key=f"{task.id} {task.created_at.isoformat()}")
         is_kept = self._own[task.id].get("has_kept_key") or task.idempotency_key in self._record.kept_keys
         return changed(task, idempotency_key=None) if is_kept else task
 
@@ -242,24 +268,29 @@ class Collector:
         found = defaultdict(
             Counter[str], {name: known.copy() for name, known in self._history.shapes.items()}
         )
-        for (function, shape), same in self._tasks_by_shape(functions).items():
+        for shape, same in self._equal.items():
+            if (function := same[0].type) not in functions and not self._run.may_have_effects(function):
+                continue
             left = [task for task in same if task.id not in self._settled]
             begun = sum(map(was_claimed, left))
             most = max(found[function][shape], begun) if has_missed else len(left)
             found[function][shape] = min(len(left), most)
         return {function: +known for function, known in found.items() if known.total()}
 
-    def _tasks_by_shape(self, functions: Container[str]) -> dict[tuple[str, str], list[StoredTask]]:
-        """Group the tasks of these functions, and those that may have an effect, by their function and their shape."""
-        run, shapes, found = self._run, dict[str, str](), defaultdict(list)
-        tasks = [one for one in run.tasks.values() if one.type in functions or run.may_have_effects(one.type)]
-        ids = [task.id for task in tasks if task is not run.root]
-        edges = {task.id: list(_inputs(task) & run.tasks.keys()) for task in self._below(ids, _inputs)}
-        for id_ in dependencies_first(edges):
-            shapes[id_] = shape_of(self._as_asked(run.tasks[id_]), shapes)
-        for task in map(run.tasks.__getitem__, ids):
-            found[task.type, shapes[task.id]].append(task)
-        return found
+
+def _guess_spawners(run: StoredRun) -> dict[str, list[str]]:
+    """Give each spawned task to the parent that it depends on, as a clean-up does, or to the first finished task."""
+    begun = [task.id for task in run.tasks.values() if was_claimed(task) and task.type != LIST]
+    first = next((id_ for id_ in begun if has_finished(run.tasks[id_])), next(iter(begun), ""))
+    spawned = set(run.spawned)
+    parents, found = (
+        {task.id for task in run.tasks.values() if task.children and task.id not in spawned},
+        defaultdict(list),
+    )
+    for task in map(run.tasks.__getitem__, run.spawned):
+        named = (id_ for id_ in task.own_dependencies if id_ in parents and id_ not in _inputs(task))
+        found[next(named, first)].append(task.id)
+    return dict(found)
 
 
 def _inputs(task: StoredTask) -> set[str]:

@@ -1,14 +1,15 @@
 """Which calls of two starts are the same call.
 
-A *fingerprint* stands for the values of the arguments, so it is known only once the inputs of a call have ended. A
-*shape* stands for the call as the program has written it, with the calls of its inputs in place of their results.
+A *fingerprint* stands for the values of the arguments, so it is known only once the inputs of a call have ended.
+
+The *labels* of a call are its place (see `outline`), its name and the order of its dicts. An edit may change them, so
+they count only where they tell calls with one fingerprint apart, in this start or in an earlier one.
 """
 
 import json
 from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from durable_queue._cache.calls import identify
@@ -17,8 +18,9 @@ from durable_queue._core.engine.registry.registry import Registry
 from durable_queue._core.functions.enqueue_options import OWN_METADATA
 from durable_queue._core.model.earlier_values import earlier_form
 from durable_queue._core.model.tasks import StoredTask
-from durable_queue._core.model.templates import Results, filled, split_off_ids
+from durable_queue._core.model.templates import Results, filled
 from durable_queue._core.util import json_text
+from durable_queue._script.history.outline import digest, keys_of
 from durable_queue._script.history.stored import EarlierCall, History, Role
 from durable_queue._script.marks import ENTRY
 from durable_queue._script.stored_run import StoredRun
@@ -35,12 +37,6 @@ def name_by_value(task: StoredTask, results: Results, registry: Registry) -> str
             call = identify(task, function, results if task.takes_outputs else None)
             return call and call.name
     return None
-
-
-def shape_of(task: StoredTask, shapes: Mapping[str, str]) -> str:
-    """Return the shape of a task, given those of its inputs by id."""
-    text, ids = split_off_ids(task.payload_text) if task.takes_outputs else (task.payload_text, [])
-    return _digest([task.type, text, list(map(shapes.get, ids)), _keys_of(task)])
 
 
 class _Form(NamedTuple):
@@ -62,28 +58,27 @@ type _Labels = tuple[object, ...]
 
 
 class Unclaimed:
-    """The earlier calls that no task of this start has taken. Each goes to one task, the finished ones first."""
+    """The earlier calls that no task of this start has taken. Each goes to one task, the settled ones first."""
 
     def __init__(self, history: History, run: StoredRun) -> None:
         self._registry, self._ignored = run.registry, {ENTRY, OWN_METADATA, *history.inherited}
-        self.calls = dict.fromkeys(sorted(history.calls, key=lambda call: not call.has_finished))
+        self.calls = dict.fromkeys(sorted(history.calls, key=lambda call: not call.is_settled))
         self._forms: defaultdict[Role, set[_Form]] = defaultdict(set)
         self._index: dict[_Key, dict[_Labels, deque[EarlierCall]]] = {}
         self._asked_labels: defaultdict[_Key, set[_Labels]] = defaultdict(set)
+        self._with_twins: set[_Key] = set()
         for call in self.calls:
             role, (form, fingerprint) = Role.of(call.task), self._identify(call, run)
             self._forms[role].add(form)
             by_labels = self._index.setdefault((role, form, fingerprint), {})
-            by_labels.setdefault(_labels_of(call.task, call.inputs), deque()).append(call)
+            by_labels.setdefault(self._labels_of(call.task, call.inputs, call.place), deque()).append(call)
+            if call.has_twin:
+                self._with_twins.add((role, form, fingerprint))
 
-    def claim(self, asked: Sequence[Asked]) -> dict[str, EarlierCall]:
-        """Return the earlier calls of some tasks by id.
-
-        The *labels* of a call are its name, its group, its inherited metadata and the order of its dicts. They may
-        change, so they count only where they tell equal calls apart, among the earlier calls or among these tasks.
-        """
+    def claim(self, asked: Sequence[Asked], places: Mapping[str, str]) -> dict[str, EarlierCall]:
+        """Return the earlier calls of some tasks by id, given the places of these tasks."""
         keys = [(task, self._keys_for(task, results)) for task, results in asked]
-        labels = {task.id: _labels_of(task, results) for task, results in asked}
+        labels = {task.id: self._labels_of(task, results, places.get(task.id, "")) for task, results in asked}
         for task, own_keys in keys:
             for key in own_keys:
                 self._asked_labels[key].add(labels[task.id])
@@ -91,7 +86,9 @@ class Unclaimed:
         for task, own_keys in keys:
             for key in own_keys:
                 by_labels = self._index[key]
-                do_labels_count = len(by_labels) > 1 or len(self._asked_labels[key]) > 1
+                do_labels_count = (
+                    key in self._with_twins or len(by_labels) > 1 or len(self._asked_labels[key]) > 1
+                )
                 if equal := by_labels.get(labels[task.id] if do_labels_count else next(iter(by_labels))):
                     found[task.id] = call = equal.popleft()
                     del self.calls[call]
@@ -111,8 +108,8 @@ class Unclaimed:
     def _identify(self, call: EarlierCall, run: StoredRun) -> tuple[_Form, str]:
         task = call.task
         if call.fingerprint is not None:
-            digest, *kept_names = call.fingerprint.split()
-            return _Form(tuple(kept_names), is_of_0_9_0=True), digest
+            kept, *kept_names = call.fingerprint.split()
+            return _Form(tuple(kept_names), is_of_0_9_0=True), kept
         # The user has said which call this is, so its steps and its interruption outlast a change of other arguments.
         is_half_done = call.steps or run.needs_manual_retry(task)
         if is_half_done and (name := name_by_value(task, call.inputs, self._registry)):
@@ -132,9 +129,17 @@ class Unclaimed:
         named = [values[name] for name in form.names]
         renamed = [value for name, value in values.items() if name not in form.names]
         if form.is_of_0_9_0:
-            return _digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
-        metadata = {name: text for name, text in task.metadata.items() if name not in self._ignored}
-        return _digest([json_text.unlimited_text([named, renamed], sort_keys=True), _keys_of(task), metadata])
+            return digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
+        return digest([json_text.unlimited_text([named, renamed], sort_keys=True), *self._options_of(task)])
+
+    def _options_of(self, task: StoredTask) -> tuple[object, ...]:
+        return *keys_of(task), *sorted(item for item in task.metadata.items() if item[0] not in self._ignored)
+
+    def _labels_of(self, task: StoredTask, results: Results, place: str) -> _Labels:
+        values = _values_of(task, results, is_of_0_9_0=False).values()
+        texts = sorted(json_text.unlimited_text(one) for one in values if type(one) not in json_text.SCALARS)
+        # The fingerprints of release 0.9.0 lack the options.
+        return place, task.name, hash(tuple(texts)), *self._options_of(task)
 
 
 def _values_of(task: StoredTask, results: Results, *, is_of_0_9_0: bool) -> dict[str, Any]:
@@ -145,19 +150,3 @@ def _values_of(task: StoredTask, results: Results, *, is_of_0_9_0: bool) -> dict
         return filled(text or "", facts, results)[0]
     values: dict[str, Any] = json_text.decode(text or "")
     return values
-
-
-def _keys_of(task: StoredTask) -> tuple[str | None, ...]:
-    """Return the keys by which the program tells calls with equal arguments apart."""
-    return task.key, task.deduplication_key, task.idempotency_key
-
-
-def _labels_of(task: StoredTask, results: Results) -> _Labels:
-    metadata = sorted(item for item in task.metadata.items() if item[0] not in (ENTRY, OWN_METADATA))
-    values = _values_of(task, results, is_of_0_9_0=False).values()
-    dicts = [json_text.unlimited_text(one) for one in values if type(one) not in json_text.SCALARS]
-    return task.name, task.group, *_keys_of(task), *metadata, hash(tuple(sorted(dicts)))
-
-
-def _digest(value: object) -> str:
-    return blake2b(json.dumps(value, sort_keys=True).encode(), digest_size=12).hexdigest()

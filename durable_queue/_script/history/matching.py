@@ -5,7 +5,7 @@ call. A new task beside missing calls may be one of them with other arguments, a
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 from durable_queue._core.errors import QueueStateError
 from durable_queue._core.model.tasks import StoredTask
@@ -13,7 +13,8 @@ from durable_queue._core.model.templates import Results
 from durable_queue._operator.display import describe_arguments, visible
 from durable_queue._script import messages
 from durable_queue._script.history.collecting import count_effects, is_protected
-from durable_queue._script.history.identity import Asked, Unclaimed, shape_of
+from durable_queue._script.history.identity import Asked, Unclaimed
+from durable_queue._script.history.outline import Outline
 from durable_queue._script.history.stored import EarlierCall, History, Role
 from durable_queue._script.messages import Messages
 from durable_queue._script.stored_run import StoredRun
@@ -38,7 +39,7 @@ class Matching:
         self._known_functions = self.unclaimed.keys() | history.shapes.keys()
         self._asked_functions: set[str] = set()
         self._has_recognised = False
-        self._shapes: dict[str, str] = {}
+        self._outline = Outline()
         self._shapes_seen: Counter[str] = Counter()
         self._inputs_of_new: dict[str, Results] = {}
 
@@ -48,23 +49,25 @@ class Matching:
     def _count_protected(self, calls: Collection[EarlierCall]) -> Counter[Role]:
         return Counter(Role.of(call.task) for call in calls if self._must_be_asked_for(call))
 
-    def note_asked(self, task: StoredTask) -> None:
-        """Take note of a task that is being enqueued. Its inputs come before it."""
-        self._shapes[task.id] = shape_of(task, self._shapes)
-        self._asked_functions.add(task.type)
-        self._has_recognised |= self._stored_before(task) > 0
+    def note_asked(self, tasks: Sequence[StoredTask], spawned: Mapping[str, Sequence[str]]) -> None:
+        """Take note of the tasks that one transaction enqueues; the arguments are those of `Outline.add`."""
+        self._outline.add(tasks, spawned)
+        self._asked_functions.update(task.type for task in tasks)
+        self._has_recognised |= any(map(self._stored_before, tasks))
 
     def _stored_before(self, task: StoredTask) -> int:
         """Return how many calls with the shape of a task the earlier starts have stored and not settled."""
         known = self._history.shapes.get(task.type)
-        return known[self._shapes.get(task.id, "")] if known else 0
+        return known[self._outline.shapes.get(task.id, "")] if known else 0
 
     def compare(self, asked: Sequence[Asked]) -> None:
         """Look for the earlier calls of some tasks whose arguments are known."""
-        found = self._left.claim([one for one in asked if one[0].type in self.unclaimed])
+        found = self._left.claim(
+            [one for one in asked if one[0].type in self.unclaimed], self._outline.places
+        )
         for task, inputs in asked:
             self.calls[task.id] = call = found.get(task.id)
-            shape = self._shapes.get(task.id, "")
+            shape = self._outline.shapes.get(task.id, "")
             self._shapes_seen[shape] += not (call and call.has_finished)
             if call is None and self._shapes_seen[shape] > self._stored_before(task):
                 self._inputs_of_new[task.id] = inputs if self.missing else {}
@@ -108,7 +111,9 @@ class Matching:
             ):
                 arguments = describe_arguments(self._run.arguments_of(task, inputs) or {})
                 messages.say(visible(f"A call that is {kind}: {task.type}({arguments})"))
-        return messages.calls_have_changed(done.task.type, len(missing), first.type, len(new))
+        return messages.calls_have_changed(
+            done.task.type, len(missing), first.type, len(new), has_cache_by=self._run.has_cache_by(first)
+        )
 
     # What to say at the end
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 
+from durable_queue._core.engine.drafting import keyed_id
 from durable_queue._core.model.tasks import StoredTask, TaskStatus
 from durable_queue._core.model.templates import output_ids
 from durable_queue._core.rules import transitions
@@ -133,7 +134,7 @@ async def _made_again(call: EarlierCall, parent: StoredTask, tx: Transaction, id
         )
         record = changed(
             transitions.with_new_time(task, tx.now),
-            id=ids.make() if task.key is None else task.id,
+            id=ids.make() if task.key is None else keyed_id(task.type, task.key),
             parent_id=parent.id if is_child else None,
             is_input=is_input and not is_child,
             depends_on=depends_on,

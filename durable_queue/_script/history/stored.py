@@ -40,6 +40,9 @@ class EarlierCall:
         steps: the results of its steps, by name.
         made: the tasks that it has added to the run, as they were before they started.
         spawned: the ids of those of them that it has spawned.
+        place: see `outline`.
+        has_twin: whether its start has had an equal call in another place.
+        turn: counts up with the order in which calls have spawned tasks with `in_order`; 0 for any other call.
         is_accepted: whether the program need not ask for it again, as after `accept_changes`.
         is_of_0_9_0: whether a release up to that one has stored its arguments.
         fingerprint: stands for the arguments, if such a release has kept only the key of the call.
@@ -52,6 +55,9 @@ class EarlierCall:
     steps: dict[str, str | None] = attrs.Factory(dict)
     made: list[StoredTask] = attrs.Factory(list)
     spawned: list[str] = attrs.Factory(list)
+    place: str = ""
+    has_twin: bool = False
+    turn: int = 0
     is_accepted: bool = False
     is_of_0_9_0: bool = False
     fingerprint: str | None = None

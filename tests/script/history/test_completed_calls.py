@@ -170,22 +170,83 @@ def test_the_tasks_that_the_root_spawns_are_compared_like_any_other(store):
     assert world.taken() == ["c", "spawner"]
 
 
+@pytest.mark.parametrize("cache", [False, True])
 @pytest.mark.parametrize("is_child", [False, True])
-def test_a_finished_call_with_a_deduplication_key_stands_for_no_later_one(is_child):
-    """S30.3: each row asks for a refresh after its own work."""
+def test_a_finished_call_with_a_deduplication_key_stands_for_no_later_one(is_child, cache):
+    """S30.3: each row asks for a refresh after its own work. Each start has the same ids."""
 
-    @task
+    def options():
+        return {"tasks": [save, upper], "id_generator": map(str, itertools.count()).__next__}
+
+    @task(cache=cache)
     def save(word: str) -> str | None:
         world.enter(word)
         refresh = upper.bind("refresh").options(deduplication_key="index", priority=1)
         return refresh.output if is_child else TaskContext.current().spawn(refresh)
 
     store, calls = MemoryQueueStorage(), list(map(save.bind, "abcd"))
-    fail(calls, store, "c", "d", tasks=[save, upper])
-    fail(calls, store, "d", tasks=[save, upper])
+    fail(calls, store, "c", "d", **options())
+    fail(calls, store, "d", **options())
 
-    run(calls, store, tasks=[save, upper])
+    run(calls, store, **options())
     assert world.calls == ["d", "refresh"]
+
+
+@task
+def draw() -> int:
+    world.enter(f"draw {sum(call.startswith('draw') for call in world.calls)}")
+    return next(numbers)
+
+
+@task
+def assign(name: str, number: int) -> tuple[str, int]:
+    return name, number
+
+
+@task
+def assign_all(name: str, drawn: list[int]) -> tuple[str, int]:
+    return name, drawn[0]
+
+
+@task
+def draw_for(name: str) -> int:
+    return draw.bind().output
+
+
+ROWS = {
+    "reader": lambda name: assign.bind(name, draw.bind().output),
+    "join": lambda name: assign_all.bind(name, [draw.bind().output]),
+    "parent": lambda name: assign.bind(name, draw_for.bind(name).output),
+}
+
+
+@pytest.mark.parametrize("row", ROWS.values(), ids=ROWS)
+def test_equal_calls_of_different_rows_keep_their_own_results(row):
+    """S30.4: only the second row has got its number, and another row is put in front."""
+    store, first = MemoryQueueStorage(), next(numbers) + 1
+    fail(list(map(row, "ab")), store, "draw 0")
+
+    found = dict(run(list(map(row, "xab")), store))
+
+    assert (found["b"], len(set(found.values())), len(world.calls)) == (first, 3, 2)
+
+
+@task
+def publish(word: str, depth: int) -> None:
+    if depth:
+        return publish.bind(word, depth - 1).options(priority=1).output
+    TaskContext.current().spawn(upper.bind(word), group="site", in_order=True, priority=0)
+    return None
+
+
+def test_several_spawners_keep_their_order():
+    """S30.3: the deeper one has spawned first, and would be reached last."""
+    store, calls = MemoryQueueStorage(), [publish.bind("first", 2), publish.bind("second", 0)]
+    for _ in range(2):
+        fail(calls, store, "first")
+
+    run(calls, store)
+    assert world.calls == ["first", "second"]
 
 
 def test_the_order_of_a_dict_tells_equal_calls_apart(store):
@@ -208,7 +269,7 @@ def visit(page: int) -> None:
     context.spawn(upper.bind(f"page {page}"))
 
 
-def test_a_cached_call_that_has_spawned_is_called_anew_without_its_effects(store):
+def test_a_cached_call_that_has_spawned_is_not_repeated(store):
     """S30.3, S30.17."""
     fail([visit.bind(1), visit.bind(2)], store, "page 2")
 

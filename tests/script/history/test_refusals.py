@@ -139,14 +139,19 @@ def test_a_call_is_not_taken_for_its_mirror_image_after_two_renames(edited):
         edited(source.format("payer", "payee"), "[pay.bind('ann', 'bob')]")
 
 
+@task
+def named() -> list[str]:
+    return [upper.bind(word).options(name=f"row {row}").output for row, word in enumerate("aab")]
+
+
 def test_other_metadata_makes_another_call_unless_it_is_inherited(store):
     """S30.4."""
 
     def root(trace):
-        return each.bind(["a", "b"]).options(metadata={"trace": trace})
+        return named.bind().options(metadata={"trace": trace})
 
     fail(root("first"), store, "b")
-    assert (run(root("second"), store), world.taken()) == (["A", "B"], ["b", "each"])
+    assert (run(root("second"), store), world.taken()) == (["A", "A", "B"], ["b"])
 
     fail([upper.bind("a").options(metadata={"to": "ada"}), upper.bind("b")], store, "b")
     with pytest.raises(QueueStateError, match="1 new call of upper"):
