@@ -118,8 +118,9 @@ class Unclaimed:
         function = self._registry.types.get(task.type)
         signature = function.for_form(task.call_form).signature if function else None
         renamed = values.keys() - signature.parameters.keys() if signature else set()
-        # With two renamed parameters, nothing would tell a call from the one with those values swapped.
-        names = values.keys() - renamed if len(renamed) == 1 else values.keys()
+        # With two renamed parameters of one type, nothing would tell a call from the one with those values swapped.
+        are_distinct = len({type(values[name]) for name in renamed}) == len(renamed)
+        names = values.keys() - renamed if are_distinct else values.keys()
         form = _Form(tuple(sorted(names)), call.is_of_0_9_0)
         return form, self._fingerprint(task, call.inputs, values, form)
 
@@ -130,7 +131,8 @@ class Unclaimed:
         renamed = [value for name, value in values.items() if name not in form.names]
         if form.is_of_0_9_0:
             return digest([named, sorted(json.dumps(value, sort_keys=True) for value in renamed)])
-        return digest([json_text.unlimited_text([named, renamed], sort_keys=True), *self._options_of(task)])
+        texts = [json_text.unlimited_text(one, sort_keys=True) for one in (named, *renamed)]
+        return digest([texts[0], sorted(texts[1:]), *self._options_of(task)])
 
     def _options_of(self, task: StoredTask) -> tuple[object, ...]:
         return *keys_of(task), *sorted(item for item in task.metadata.items() if item[0] not in self._ignored)

@@ -15,6 +15,7 @@ from durable_queue import BlockingQueue
 from durable_queue._cache import states, watch
 from durable_queue._cache.code import loaded_files
 from durable_queue._cache.reads import kept
+from durable_queue._script.marks import HISTORY
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.generated.cached_programs import probe
 
@@ -108,9 +109,9 @@ def _run_as_process(script, environment):
 
 
 def stored_tasks(folder):
-    """Return the tasks of the last start by their names. The root and the history have none."""
+    """Return the tasks of the last start by their names. The root has none."""
     queue = BlockingQueue(SqliteQueueStorage(folder / probe.STORAGE))
     try:
-        return {task.name: task for task in queue.get_tasks() if task.name}
+        return {task.name: task for task in queue.get_tasks() if task.name and task.type != HISTORY}
     finally:
         queue.close()

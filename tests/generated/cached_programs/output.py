@@ -24,7 +24,7 @@ _LINES = {
 }
 _OWN_FILE = r"(\w+) runs again where a file has changed, beginning with (.+)\."
 _SETTLED = r"Continuing an unfinished run: (\d+) finished calls? without a cache (?:is|are) not repeated\."
-_DROPPED = r"The run has left out (\d+) unfinished calls? of (\w+) that the script no longer asks for\. If the root .+"
+_DROPPED = r"The run has left out (\d+) unfinished calls? of (\w+) that the script no longer asks for\. If the run .+"
 _MORE = r" and \d+ more"
 _PIECE = re.compile(r"PIECE_\d+")
 

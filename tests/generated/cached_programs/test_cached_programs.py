@@ -75,7 +75,7 @@ def test_the_law_holds_in_a_pool():
 
 _REPEATED = "a call is repeated although its result is kept"
 _IS_SETTLED = "_script.history.collecting.Collector._is_settled"
-_RIVAL_OF = "_script.history.catching_up.CatchUp._rival_of"
+_RIVAL_OF = "_script.history.matching.Matching.rival_of"
 _KEPT_KEY = "_script.history.collecting.effect_key"
 
 
