@@ -3,7 +3,6 @@
 import itertools
 import sys
 import threading
-import time
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -398,13 +397,12 @@ def test_a_completed_call_does_not_expire_and_an_unfinished_one_does(store):
     assert world.taken() == []
 
 
-def test_the_delay_of_a_completed_call_leaves_no_timer(store):
-    """S30.3: `drain` would wait for it."""
+def test_the_delay_of_a_completed_call_leaves_no_timer(store, monkeypatch):
+    """S30.3: `drain` would wait out the hour."""
+    monkeypatch.setattr("durable_queue._script.waiting.HORIZON", 7200)
     fail([upper.bind("a"), upper.bind("b")], store, "b")
-    began = time.monotonic()
 
-    run([upper.bind("a").options(delay=9), upper.bind("b")], store)
-    assert time.monotonic() - began < 8
+    assert run([upper.bind("a").options(delay=3600), upper.bind("b")], store) == ["A", "B"]
 
 
 @task
