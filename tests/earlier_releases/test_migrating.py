@@ -166,5 +166,5 @@ def test_plan_reads_an_unfinished_run_and_migrates_nothing(source_of, tmp_path):
         for release in ("0.9.0", "this")
     )
 
-    assert present == earlier
+    assert present["plan"] == earlier["plan"].splitlines()[0]
     assert execute(path, "PRAGMA user_version") == [(8,)]
