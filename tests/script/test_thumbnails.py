@@ -166,13 +166,14 @@ def test_each_change_makes_only_the_thumbnails_that_it_concerns(desk):
     assert desk.run() == ["added.jpg"]
 
     desk.paint("2.jpg", 250, height=100)
-    assert desk.run() == ["2.jpg"]
+    changed = "thumbnail runs again where a file has changed, beginning with {}.\n".format
+    assert desk.run(says=changed(Path("photos", "2.jpg"))) == ["2.jpg"]
 
     (desk.path / "photos" / "added.jpg").unlink()
     assert desk.run() == []
 
     (desk.path / "photos" / "small" / "4.jpg").unlink()
-    assert desk.run() == ["4.jpg"]
+    assert desk.run(says=changed(Path("photos", "small", "4.jpg"))) == ["4.jpg"]
 
     desk.paint("0.jpg", 250, folder="others")
     assert desk.run("others") == ["0.jpg"]

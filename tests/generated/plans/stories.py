@@ -165,9 +165,12 @@ class Story:
         if isinstance(self.storage, MemoryQueueStorage):
             # An exit leaves its lock to the end of the process.
             asyncio.run(self.storage.release_consumer())
-        if isinstance(answer, QueueStateError) or isinstance(ending, QueueStateError):
+        if isinstance(answer, QueueStateError):
             assert (str(answer), self.world.calls) == (str(ending), [])
             self.seen["refused"] += 1
+        elif isinstance(ending, QueueStateError):
+            # A plan foresees a refusal only if it knows all calls.
+            assert self.has_parent or any(calls.unknown for calls in answer.values())
         else:
             self.judge(answer, has_exited=isinstance(ending, SystemExit))
             assert isinstance(ending, SystemExit) or must_run <= set(self.world.calls)

@@ -17,7 +17,7 @@ STEPS = 6
     [
         (range(8), False),
         pytest.param(range(8, 60), False, marks=pytest.mark.long),
-        pytest.param(range(80, 110), True, marks=[pytest.mark.integration, pytest.mark.long]),
+        pytest.param(range(125, 160), True, marks=[pytest.mark.integration, pytest.mark.long]),
     ],
 )
 def test_a_run_does_what_its_plan_has_said(tmp_path, seeds, is_encrypted):
