@@ -16,6 +16,7 @@ from durable_queue._script.history.collecting import count_effects, is_protected
 from durable_queue._script.history.identity import Asked, Unclaimed
 from durable_queue._script.history.outline import Outline
 from durable_queue._script.history.stored import EarlierCall, History, Role
+from durable_queue._script.marks import is_root
 from durable_queue._script.messages import Messages
 from durable_queue._script.stored_run import StoredRun
 
@@ -123,6 +124,12 @@ class Matching:
         finished, unfinished = count_effects(run, done_before)
         dropped = self._history.owed - finished - unfinished
         return {function: number for function, number in dropped.items() if run.may_have_effects(function)}
+
+    def has_left_rows_half_done(self, run: StoredRun) -> bool:
+        """Whether this start drops unfinished calls, and an effect that it has not asked for may have hidden them."""
+        cut_short = (task for task in self.unasked_begun() if not (task.status.is_terminal or is_root(task)))
+        has_unasked_effect = self.missing or any(run.may_have_effects(task.type) for task in cut_short)
+        return bool(has_unasked_effect and self.dropped(run))
 
     def resumed_parents(self) -> list[str]:
         """Return the functions whose stored calls this start has taken in place of calling them."""

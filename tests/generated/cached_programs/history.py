@@ -109,15 +109,23 @@ class History:
         recognised += [one for one in calls if self._is_known(one) and not one.function.cache]
         return bool(self._missing(ready)) and goes_on and not recognised
 
+    def _left_out(self, calls):
+        asked = {one.name for one in calls}
+        left_out = (one for name, one in self._unfinished.items() if name not in asked and not one.cache)
+        return Counter(one.name for one in left_out)
+
+    def may_have_half_done_rows(self, calls):
+        """Whether a start leaves out unfinished calls, and also a call that has begun or completed."""
+        unasked = self._begun - self.settled.keys() - {one.identity for one in calls}
+        return bool(self._left_out(calls) and (self._missing(calls) or unasked))
+
     def check_dropped(self, calls, said):
         """Check what a start that returns has said of the unfinished calls that it has left out.
 
         A call that was added may replace one that is left out.
         """
         self._count_added(calls)
-        asked = {one.name for one in calls}
-        left_out = (one for name, one in self._unfinished.items() if name not in asked and not one.cache)
-        most = Counter(one.name for one in left_out)
+        most = self._left_out(calls)
         least = most - self._added
         require(least <= said <= most, DROPPED, f"{said}\n  expected: from {least} to {most}")
         self._counts["runs that named dropped calls"] += bool(said)

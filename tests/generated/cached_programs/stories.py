@@ -117,6 +117,8 @@ class Story:
         calls = list(judge.asked.values())
         if history.check(calls, is_killed=ending == "kill"):
             ending = REFUSED
+        if ending == "returned" and run.ending == REFUSED and not orders["accept_changes"]:
+            ending = REFUSED if history.may_have_half_done_rows(calls) else ending
         require(run.ending == ending, "the ending", f"{run.ending} instead of {ending}: {run.result}")
         judge.finish()
         expect("the number of settled calls", output.settled, len(history.settled))

@@ -97,7 +97,7 @@ def _with_another_file(function, _path):
         ("_cache.equal_calls.Turns.is_taken", lambda *_: False, 17, "equal calls have both run"),
         (_IS_SETTLED, lambda *_: False, 2, history.REPEATED),
         (_RIVAL_OF, lambda *_: None, 94, history.RUNS_BEFORE_REFUSAL),
-        ("_script.history.catching_up.CatchUp.dropped", lambda *_: {}, 2, history.DROPPED),
+        ("_script.history.matching.Matching.dropped", lambda *_: {}, 2, history.DROPPED),
     ],
     ids=[
         "files",

@@ -367,3 +367,38 @@ def test_dropped_calls_are_counted_and_corrected_ones_are_not(store, capsys, wor
         "its input, as from an inbox, give the root rerun_interrupted=False.\n"
     )
     assert capsys.readouterr().err == (said if number else "")
+
+
+@task
+def take(path: Path) -> str:
+    world.enter(f"take {path.name}")
+    path.unlink()
+    return path.name
+
+
+@task
+def empty_inbox(folder: Path) -> list[str]:
+    return [upper.bind(take.bind(path).output).output for path in sorted(folder.iterdir())]
+
+
+@pytest.mark.parametrize("way_on", ["put back", "accept"])
+def test_a_row_that_a_child_has_taken_out_of_the_inbox_is_not_lost(store, tmp_path, way_on):
+    """S30.19."""
+    (inbox := tmp_path / "inbox").mkdir()
+    for name in "ab":
+        (inbox / name).touch()
+    fail(empty_inbox.bind(inbox), store, "a", "take b")
+
+    for _ in range(2):
+        with pytest.raises(QueueStateError, match="has not finished their calls of upper"):
+            run(empty_inbox.bind(inbox), store)
+        (inbox / "b").touch()
+    assert world.taken() == ["b", "take b"]
+
+    if way_on == "accept":
+        assert run(empty_inbox.bind(inbox), store, accept_changes=True) == ["B"]
+        assert world.taken() == []
+    else:
+        (inbox / "a").touch()
+        assert run(empty_inbox.bind(inbox), store) == ["A", "B"]
+        assert world.taken() == ["a"]
