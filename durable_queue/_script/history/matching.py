@@ -127,9 +127,15 @@ class Matching:
 
     def has_left_rows_half_done(self, run: StoredRun) -> bool:
         """Whether this start drops unfinished calls, and an effect that it has not asked for may have hidden them."""
-        cut_short = (task for task in self.unasked_begun() if not (task.status.is_terminal or is_root(task)))
-        has_unasked_effect = self.missing or any(run.may_have_effects(task.type) for task in cut_short)
-        return bool(has_unasked_effect and self.dropped(run))
+        return bool(self.dropped(run)) and any(map(self._may_have_taken_a_row, self._left.calls))
+
+    def _may_have_taken_a_row(self, call: EarlierCall) -> bool:
+        task = call.task
+        if self._run.needs_manual_retry(task):
+            # Its error has told the user to take it out of the input.
+            return False
+        is_cut_short = not (call.has_finished or task.status.is_terminal or is_root(task))
+        return self._must_be_asked_for(call) or (is_cut_short and self._run.may_have_effects(task.type))
 
     def resumed_parents(self) -> list[str]:
         """Return the functions whose stored calls this start has taken in place of calling them."""
