@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Collection, Generator, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, Literal, Self
 
@@ -42,6 +42,7 @@ from durable_queue_sqlite._operations import encrypting, entry_rows, maintenance
 from durable_queue_sqlite._operations.maintenance import Backup, Checkpointer
 from durable_queue_sqlite._session import Session
 from durable_queue_sqlite._sql import queries, row_format
+lazy from durable_queue_sqlite._file.relay_log import FileRelayLog
 
 _SHORT_IDS = 16
 """The most records or entries of a read for `run_inline`."""
@@ -60,6 +61,7 @@ CAPABILITIES = (
     | Capability.STRICT_ORDER
     | Capability.LIMIT_NOTES
 )
+_CAPABILITIES_OF_FILE = CAPABILITIES | Capability.REQUESTS | Capability.RELAY
 
 
 class SqliteQueueStorage(QueueStorage):
@@ -108,8 +110,13 @@ class SqliteQueueStorage(QueueStorage):
 
     @property
     def capabilities(self) -> Capability:  # type: ignore[override]  # they follow from the path
-        """All of them, but ``":memory:"`` takes no requests."""
-        return CAPABILITIES if self.consumer_mailbox is None else CAPABILITIES | Capability.REQUESTS
+        """All of them, but ``":memory:"`` takes no requests and has no relay log."""
+        return CAPABILITIES if self.consumer_mailbox is None else _CAPABILITIES_OF_FILE
+
+    @cached_property
+    def relay_log(self) -> FileRelayLog | None:  # type: ignore[override]  # mypy takes it for read-only
+        """The file beside the database whose name ends with ``-relay``."""
+        return None if self._path == MEMORY else FileRelayLog(self._path)
 
     @property
     def identity(self) -> str | None:  # type: ignore[override]  # nobody sets it
@@ -185,6 +192,9 @@ class SqliteQueueStorage(QueueStorage):
             finally:
                 if self._connection is connection and connection.is_closed:
                     self._connection = None
+                    # A storage that has never consumed has no log, and need not load its module.
+                    if log := vars(self).get("relay_log"):
+                        log.close()
 
     def share_syncs(self, may_be_lost: Callable[[Sequence[Change]], bool]) -> None:
         """Let some writes return before they are synced to disk. `run` does this for cached calls if it gets a path.

@@ -262,6 +262,8 @@ class DurableQueue(QueueBase):
         max_interruptions: how many crashes may interrupt one task. The next crash fails the task, whatever its retry
             policy. None is no limit.
         rerun_interrupted: the default for the option of this name in `register`.
+        relay: whether quick tasks on SQLite run back to back, and share one sync of the disk. A power cut may then
+            repeat the last 10 ms of tasks that may run again. With False, each task is synced before it begins.
         on_unknown_type: what happens to a task that this program has no handler for. With ``"hold"`` the task is
             parked: it waits for a program that has a handler. With ``"fail"`` it fails. The default is ``"hold"``, but
             ``"fail"`` for a task class that is registered without a handler. ``"fail"`` does not fail a task that is
@@ -325,6 +327,7 @@ class DurableQueue(QueueBase):
         process_initializer: Callable[[], object] | None = None,
         resolve_type: Callable[[str], TaskFunction[..., Any, Any] | None] | None = None,
         start: bool = True,
+        relay: bool = True,
     ) -> None:
         if not isinstance(storage, QueueStorage):
             self._own_storage = OwnStorage(storage)
@@ -351,6 +354,7 @@ class DurableQueue(QueueBase):
         check_kind(log_tracebacks, bool, "log_tracebacks", "a bool")
         check_kind(standby, bool, "standby", "a bool")
         check_kind(start, bool, "start", "a bool")
+        check_kind(relay, bool, "relay", "a bool")
         check_count(failure_history, "failure_history", at_least=0, at_most=MAX_FAILURE_HISTORY)
         clock = clock or default_clock()
         pacer = simulation.new_pacer() if (simulation := simulation_of(clock)) else None
@@ -378,6 +382,7 @@ class DurableQueue(QueueBase):
             starts_on_entry=start,
             may_live_on=self._may_live_on,
             log_tracebacks=log_tracebacks,
+            relay=relay,
         )
         load_rest_before_patches()
         self._engine = Engine(storage, options, owner=self, register=self.register, additions=_additions)
@@ -1665,6 +1670,9 @@ class DurableQueue(QueueBase):
         """
         check_name(task_id, "task_id")
         self._engine.binding.bind()
+        if (consumer := self._engine.consumer_if_made) is not None and not self._engine.faults.is_failing:
+            # The caller may have heard from the task itself that it runs.
+            await consumer.relay.until_claimed(task_id)
         return await self._engine.writer.read(self._engine.storage.get(task_id))
 
     async def get_tasks(

@@ -10,7 +10,7 @@ from typing import Any
 
 from durable_queue._cache.by_value import add_entry
 from durable_queue._cache.cache import Cache, Miss
-from durable_queue._cache.calls import IdentifiedCall, identify
+from durable_queue._cache.calls import CachedCall, IdentifiedCall, identify
 from durable_queue._cache.entries import results_in, text_of
 from durable_queue._cache.equal_calls import AnyCall
 from durable_queue._cache.reads.hook import unobserved
@@ -76,6 +76,13 @@ class CachedAttempt:
             return await self._look_up_by_value(task, task_type, arguments, results, on_wait)
         if (call := self._cache.call_of(task, task_type, arguments, results)) is None:
             return None
+        return await self.look_up_call(task, call, on_wait)
+
+    async def look_up_call(
+        self, task: StoredTask, call: CachedCall, on_wait: OnWait
+    ) -> Completed | Requeued | None:
+        """Do what `look_up` does for a function with `cache`, given its call."""
+        task_type = call.task_type
         if not await self._take_turn(call, on_wait):
             return Requeued(has_started=False)
         if isinstance(found := await self._cache.look_up(call), Completed):

@@ -40,6 +40,7 @@ _WITH_LOCKS = (
     "-wal",
     "-shm",
     "-journal",
+    "-relay",
     "-runs",
 )
 """These files are never opened, because closing a file releases all POSIX locks that the process has on it."""

@@ -11,12 +11,21 @@ NEEDS = {
     Capability.REQUESTS: Capability.ATOMIC | Capability.SHARED,
     Capability.CACHE: Capability.ATOMIC,
     Capability.LIMIT_NOTES: Capability.ATOMIC,
+    Capability.RELAY: Capability.ATOMIC | Capability.READ_AHEAD,
     Capability.IN_ORDER: Capability.ATOMIC | Capability.CHILDREN,
     Capability.STRICT_ORDER: Capability.ATOMIC | Capability.CHILDREN | Capability.IN_ORDER,
 }
 
-IGNORED_ALONE = Capability.CACHE | Capability.IN_ORDER | Capability.STRICT_ORDER | Capability.LIMIT_NOTES
+IGNORED_ALONE = (
+    Capability.CACHE
+    | Capability.IN_ORDER
+    | Capability.STRICT_ORDER
+    | Capability.LIMIT_NOTES
+    | Capability.RELAY
+)
 """These are ignored while a capability that they need is missing. The others in `NEEDS` are refused then."""
+
+_NEEDS_OF_IGNORED = NEEDS[Capability.STRICT_ORDER] | NEEDS[Capability.RELAY]
 
 
 def capabilities_of(storage: QueueStorage) -> Capability:
@@ -31,7 +40,7 @@ def capabilities_of(storage: QueueStorage) -> Capability:
             f"{type(storage).__name__}.capabilities must be a Capability, not {type(declared).__name__}; "
             "write Capability.ATOMIC | Capability.STEPS, or Capability.NONE"
         )
-    if NEEDS[Capability.STRICT_ORDER] in declared:
+    if _NEEDS_OF_IGNORED in declared:
         # Each enqueue in an application's transaction comes here, and operations on flags are slow.
         return declared
     for capability in IGNORED_ALONE:
@@ -51,6 +60,10 @@ def check_needs(storage: QueueStorage) -> None:
         raise TypeError(f"{name} declares {', and '.join(unmet)}; declare both or neither")
     if (Capability.REQUESTS in declared) != (storage.consumer_mailbox is not None):
         raise TypeError(f"{name} must have both Capability.REQUESTS and a consumer_mailbox, or neither")
+    if Capability.RELAY in declared and storage.relay_log is None:
+        raise TypeError(
+            f"{name} declares Capability.RELAY, but has no relay_log; give it one, or declare less"
+        )
 
 
 def check_overrides(storage: QueueStorage) -> None:

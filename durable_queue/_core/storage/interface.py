@@ -17,7 +17,7 @@ from durable_queue._core.errors import (
 )
 from durable_queue._core.model.states import Survey
 from durable_queue._core.model.tasks import ACTIVE_STATUSES, CLAIMABLE_STATUSES, StoredTask, TaskStatus
-from durable_queue._core.storage.capabilities import CacheEntry, Capability, StorageListener
+from durable_queue._core.storage.capabilities import CacheEntry, Capability, RelayLog, StorageListener
 from durable_queue._core.storage.changes import Change, Delete, Save, Update
 from durable_queue._core.storage.keys import KeysInUse
 from durable_queue._core.storage.mailbox import Mailbox
@@ -47,11 +47,13 @@ class QueueStorage(ABC):
             Dask cluster keeps the results that a crash has orphaned a little longer.
         consumer_mailbox: with `Capability.REQUESTS`, carries calls from other processes; without it they raise
             QueueInUseError.
+        relay_log: with `Capability.RELAY`, keeps what quick tasks have done until that is stored.
     """
 
     capabilities: Capability = Capability.NONE
     identity: str | None = None
     consumer_mailbox: Mailbox | None = None
+    relay_log: RelayLog | None = None
     _weak_listener: weakref.ref[StorageListener] | None = None
 
     def __init_subclass__(cls, **options: Any) -> None:

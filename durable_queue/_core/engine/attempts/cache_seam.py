@@ -1,5 +1,6 @@
 """What the engine asks of the cache of results. `durable_queue._cache` implements it."""
 
+import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Protocol
 
@@ -10,6 +11,26 @@ from durable_queue._core.model.templates import Results
 from durable_queue._core.rules.claims import Hits
 from durable_queue._core.rules.outcomes import Completed, Outcome, Requeued
 from durable_queue._core.rules.transaction import Transaction
+
+
+class CacheUse:
+    """Keeps the thread of a relay out of the cache, which is not thread-safe, while the event loop is inside.
+
+    The loop cannot hold a lock across an await, so it counts its users instead. A thread may use the cache if it holds
+    `lock` and finds no `users`.
+    """
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.users = 0
+
+    def __enter__(self) -> None:
+        with self.lock:
+            self.users += 1
+
+    def __exit__(self, *_: object) -> None:
+        with self.lock:
+            self.users -= 1
 
 
 class CachedAttempt(Protocol):
@@ -86,6 +107,9 @@ class Cache(Protocol):
 
     def begin_attempt(self, may_start: Callable[[], bool]) -> CachedAttempt:
         """Return its part in a new attempt. `may_start` tells whether that attempt may still call its function."""
+
+    def begin_known_miss(self, task: StoredTask) -> CachedAttempt | None:
+        """Do `begin_attempt` and `look_up` for a task that is certain to miss without a read; else return None."""
 
     async def remember_completed(self, tx: Transaction, task: StoredTask, *, has_new_tasks: bool) -> None:
         """Put the entry into a transaction that concludes a task without an attempt."""

@@ -33,19 +33,15 @@ class HandlerCall(Stoppable):
             return await self._runner.run(
                 task_type, self.task, instance, self._backend, self._on_start_elsewhere
             )
-        call: Callable[[], Any] = partial(call_handler, handler, instance, self._backend)
+        call = self._bind(task_type, handler, instance)
         middleware = self._services.drafter.hooks.middleware_for(self.task)
-        if self.cached is not None and self.cached.watches_files:
-            self.cached.observe(self._cached_of_call())
-            if self._has_own_thread(task_type):
-                call = partial(self.cached.call_watched, call, self._is_result)
         if task_type.is_plain:
             self.is_in_thread = True
             if middleware:
                 call = partial(call_inside, middleware, self._backend, partial(self._call_to_end, call))
             # To hear of the start costs a switch to the loop's thread and back, so ask only if something depends on it.
             is_timed = self._start is not None or task_type.timeout is not None
-            value = await self._services.threads.run(call, self._on_handler_start if is_timed else None)
+            value = await self._call_in_thread(call, self._on_handler_start if is_timed else None)
             self.is_in_thread = False
         else:
             self._on_handler_start()
@@ -53,6 +49,20 @@ class HandlerCall(Stoppable):
                 return await await_inside(middleware, self._backend, partial(self._await_to_end, call))
             value = await call()
         return await self._resolve(value) if value is not None and inspect.isawaitable(value) else value
+
+    def _bind(self, task_type: TaskType, handler: Callable[..., Any], instance: object) -> Callable[[], Any]:
+        """Return the call of the handler, which has to follow in this context or in a copy of it."""
+        call: Callable[[], Any] = partial(call_handler, handler, instance, self._backend)
+        if self.cached is not None and self.cached.watches_files:
+            self.cached.observe(self._cached_of_call())
+            if self._has_own_thread(task_type):
+                call = partial(self.cached.call_watched, call, self._is_result)
+        return call
+
+    def _call_in_thread(
+        self, call: Callable[[], Any], on_start: Callable[[], object] | None
+    ) -> Awaitable[Any]:
+        return self._services.threads.run(call, on_start)
 
     def _cached_of_call(self) -> Sequence[CachedAttempt | None]:
         """Return the cache's part of each attempt that the call serves."""

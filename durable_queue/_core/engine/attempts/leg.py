@@ -1,0 +1,196 @@
+"""An attempt that may pass its slot on before its outcome is stored. `loop/relay.py` decides whether it does.
+
+A leg is an `Attempt` in every other respect, and most of it runs in the event loop as usual. There is one shortcut,
+because two switches of threads take longer than a quick task. When a plain function has returned, its thread makes the
+outcome, passes the slot on, and prepares and calls the next function itself.
+
+All legs of such a *stretch* share the asyncio task and the thread's job of the first leg. What the job returns or
+raises in the end belongs to the last leg. So the asyncio task goes on as the attempt of the last leg, from the point
+where its handler has ended.
+"""
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from datetime import datetime
+from functools import partial
+from typing import Any, Protocol
+
+from durable_queue._core.engine.attempts.attempt import Attempt, Owner
+from durable_queue._core.engine.attempts.cache_seam import CachedAttempt
+from durable_queue._core.engine.attempts.local import Services
+from durable_queue._core.engine.handlers.backend import current_backend
+from durable_queue._core.engine.registry.task_type import TaskType
+from durable_queue._core.engine.templating import has_outputs
+from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.rules.outcomes import Completed, Outcome
+from durable_queue._core.util.json_text import SCALARS
+from durable_queue._core.util.loops import Returned, run_sync
+from durable_queue._core.util.subprocesses import ended_subprocesses
+
+
+class Track(Owner, Protocol):
+    """What a leg needs of `Relay`, which owns it.
+
+    Attributes:
+        context: the context variables that each handler starts with.
+        is_going: whether it is worth asking for the next task.
+    """
+
+    context: Context
+    is_going: bool
+
+    def pass_on(self, leg: Leg, outcome: Completed, *, in_thread: bool) -> Leg | None:
+        """Give the slot of a leg to the next task and return the leg of that, or return None."""
+
+    def halt(self) -> None:
+        """Let no further task begin; safe to call from any thread."""
+
+    def collect(self) -> None:
+        """Show the slots which legs have them now."""
+
+
+class _PassedOnError(Exception):
+    """Unwinds the first leg of a stretch, whose thread has gone on to other tasks."""
+
+
+class Leg(Attempt):
+    """The attempt of a task that may join a relay.
+
+    Args:
+        before: the leg whose thread is about to call this one's function; None if this leg begins in the event loop.
+        cached: with `before`, the cache's part, which has been looked up.
+    """
+
+    _type: TaskType
+    _job: asyncio.Future[Returned]
+    # For the first leg of a stretch, the last one so far.
+    _last: Leg | None = None
+    _outcome_from_thread: Outcome | None = None
+
+    def __init__(  # noqa: PLR0917 - one is made for each task, and keywords take longer
+        self,
+        task: StoredTask,
+        task_type: TaskType,
+        services: Services,
+        relay: Track,
+        before: Leg | None = None,
+        cached: CachedAttempt | None = None,
+    ) -> None:
+        self._relay, self._is_taken_over = relay, before is not None
+        if before is not None:
+            self.main_task, self.cached, self.is_in_thread = before.main_task, cached, True
+            # Counting again would take longer than a quick task. An older count only leads to a closer look.
+            self._subprocesses_before = before._subprocesses_before  # noqa: SLF001 - the same class
+        super().__init__(task, task_type, None, services, relay)
+
+    def _begin(self) -> None:
+        if not self._is_taken_over:
+            super()._begin()
+
+    def _expect_start(self) -> None:
+        """Reserve nothing: no limit applies to a leg, even if the queue has some."""
+
+    def note_passed(self, outcome: Completed, successor: Leg, at: datetime) -> None:
+        """End the attempt, whose slot another has now."""
+        self.outcome, self.successor, self._time_and_jitter = outcome, successor, (at, 0.5)
+        self._phase, self._backend.has_ended, self.is_in_thread = "ended", True, False
+
+    def try_to_pass_on(self) -> bool:
+        """Offer the slot of an attempt that has ended in the event loop, and return whether another has taken it."""
+        outcome = self.outcome
+        if type(outcome) is Completed and self.new_tasks is None and self._backend.is_undisturbed:
+            return self._relay.pass_on(self, outcome, in_thread=False) is not None
+        return False
+
+    # In the thread
+
+    def _call_stretch(self, call: Callable[[], Any]) -> Any:
+        """Call this leg's function and those of the next tasks, and return or raise what the last one does."""
+        leg, relay = self, self._relay
+        try:
+            value = call()
+            while relay.is_going and (successor := leg._pass_on_from_thread(value, first=self)):
+                leg = successor
+                value = relay.context.copy().run(leg._prepare_and_call)  # noqa: SLF001 - the same class
+        except BaseException:
+            # The failure may limit the other tasks, as `RetryAfter` does. Other threads must not wait to hear of it.
+            relay.halt()
+            raise
+        return value
+
+    def _prepare_and_call(self) -> Any:
+        current_backend.set(self._backend)
+        task_type = self._type
+        assert task_type.handler is not None
+        instance = task_type.decode(self.task)
+        self._phase = "calling"
+        return self._bind(task_type, task_type.handler, instance)()
+
+    def _pass_on_from_thread(self, value: object, first: Leg) -> Leg | None:
+        """Make the outcome of a value and pass the slot on, unless either needs the event loop."""
+        task_type, backend, cache_use = self._type, self._backend, self._services.cache_use
+        if not backend.is_undisturbed or backend.process.in_forked_child:
+            return None
+        if type(value) not in SCALARS and (has_outputs(value) or inspect.isawaitable(value)):
+            return None
+        if self._is_in_doubt(task_type, value) and self._subprocesses_before != ended_subprocesses():
+            return None
+        with cache_use.lock:
+            if cache_use.users or not self._relay.is_going:
+                return None
+            self._phase, backend.has_returned = "returned", True
+            outcome = self._outcome_from_thread = self._outcome_at_once(task_type, value) or run_sync(
+                self._outcome_of_value(self.task, task_type, value)
+            )
+            successor = (
+                self._relay.pass_on(self, outcome, in_thread=True) if type(outcome) is Completed else None
+            )
+            if successor is not None:
+                first._last = successor
+        return successor
+
+    # In the event loop
+
+    async def _call_in_thread(self, call: Callable[[], Any], on_start: Callable[[], object] | None) -> Any:
+        self._job = self._services.threads.start(partial(self._call_stretch, call), on_start)
+        try:
+            return (await self._job).value
+        finally:
+            if self._job.cancelled():
+                # The program exits, and the thread has to keep the task that it has.
+                self._relay.halt()
+                self._relay.collect()
+            if self._last is not None:
+                raise _PassedOnError
+
+    async def _main(self) -> None:
+        await super()._main()
+        if (last := self._last) is not None:
+            self._relay.collect()
+            await last._take_over(self._job)  # noqa: SLF001 - the same class
+
+    def _take_over(self, job: asyncio.Future[Returned]) -> Awaitable[None]:
+        self._job = job
+        self.main_task.add_done_callback(self._on_main_done)
+        return self._main()
+
+    def _run(self) -> Awaitable[Outcome | None]:  # type: ignore[override]  # it saves a coroutine for each task
+        if self._is_taken_over:
+            return self._outcome_of_call(self.task, self._type, self._value_of_job())
+        return super()._run()
+
+    async def _value_of_job(self) -> Any:
+        value = (await self._job).value
+        self.is_in_thread = False
+        return await self._resolve(value)
+
+    def _outcome_at_once(self, task_type: TaskType, value: object) -> Outcome | None:
+        return self._outcome_from_thread or super()._outcome_at_once(task_type, value)
+
+    def _end(self, error: BaseException | None) -> None:
+        if self._last is None:
+            super()._end(error)
+        else:
+            self.main_task.remove_done_callback(self._on_main_done)

@@ -1,0 +1,165 @@
+"""Says which tasks may join a relay. `relay.py` tells what that is.
+
+A task that follows another in a relay is taken from the head of the ready order, and no rule of `claims.py` sees it.
+That is right only if those rules would have chosen the same task. So a task may not join if any of them could apply.
+
+A power cut may forget that such a task has run. So it also has to be one that may run again.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from datetime import timedelta
+
+import attrs
+
+from durable_queue._core.engine.attempts.attempt import Attempt
+from durable_queue._core.engine.loop.claimer import Claimer
+from durable_queue._core.engine.loop.parts import Parts
+from durable_queue._core.engine.registry.task_type import TaskType
+from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.rules.outcomes import Completed
+from durable_queue._core.rules.precedence import may_wait_apart_from_key
+from durable_queue._core.rules.transaction import Transaction
+
+WINDOW = 0.01
+"""For how many seconds a relay begins tasks. A power cut may repeat that much work. A shorter attempt is *quick*."""
+
+_QUICK = timedelta(seconds=WINDOW)
+
+_HARMLESS_FIELDS = {
+    *("name", "codec", "codecs", "all_types", "handler", "signature", "is_plain", "notices", "_passing"),
+    *("retries", "retry_policy", "retry_if", "retry_delay", "rerun_interrupted"),
+    *("version", "has_explicit_version", "migrate", "cache", "ignores_outputs"),
+}
+_OTHER_FIELDS = [field.name for field in attrs.fields(TaskType) if field.name not in _HARMLESS_FIELDS]
+"""A type that uses one of these stays out. So does one with a new option, until that is listed as harmless."""
+
+_FEW_WITH_DEPENDENTS = 8
+"""For fewer ready tasks with dependents, the reads of `Joining.look_at_dependents` cost more than a relay saves."""
+
+
+class Joining:
+    """Judges the tasks of one consumer. `type_of`, `type_to_follow` and `note_begun` may run in any thread.
+
+    Args:
+        parts: those of the queue.
+        claimer: fills its slots.
+        is_allowed_by_writer: returns `Writer.allows_relay`.
+
+    Attributes:
+        quick: by name, the types that may join, and whose last completed attempts were quick.
+    """
+
+    def __init__(self, parts: Parts, claimer: Claimer, is_allowed_by_writer: Callable[[], bool]) -> None:
+        self.quick: dict[str, TaskType] = {}
+        self._parts, self._claimer, self._is_allowed_by_writer = parts, claimer, is_allowed_by_writer
+        self._registry, self._limiter = parts.registry, parts.limiter
+        self._childless = parts.ready.cache.childless
+        # The ready tasks whose dependents all wait for `_last_input` too, which is the last of them in the order.
+        self._early_inputs: set[str] = set()
+        self._last_input: str | None = None
+        # As of the opening of the relay.
+        self._slot_count = 0
+        self._running_keys: set[str | None] = set()
+
+    # Types
+
+    def note_durations(self, attempts: Iterable[Attempt]) -> None:
+        """Learn from the attempts of a write which types are quick. One is enough, as the others may have waited."""
+        if not self._is_possible():
+            return
+        is_quick: dict[str, bool] = {}
+        samples: dict[str, StoredTask] = {}
+        for attempt in attempts:
+            # A duration of zero comes from a clock that a test has frozen.
+            if type(outcome := attempt.outcome) is Completed and outcome.duration:
+                name = attempt.task.type
+                is_quick[name], samples[name] = is_quick.get(name) or outcome.duration < _QUICK, attempt.task
+        for name, task in samples.items():
+            task_type = self._registry.types.get(name)
+            if not (is_quick[name] and task_type):
+                self.quick.pop(name, None)
+            elif self.quick.get(name) is not task_type and self._may_join(task_type, task):
+                self.quick[name] = task_type
+
+    def _is_possible(self) -> bool:
+        """Whether the queue can have a relay. The log is not encrypted, and a test has to be deterministic."""
+        parts = self._parts
+        has_log = parts.storage.relay_log is not None and parts.encrypting.layer is None
+        return parts.options.relay and has_log and not parts.clock.is_simulated
+
+    def _may_join(self, task_type: TaskType, task: StoredTask) -> bool:
+        rule = self._registry.interruption_of(task)
+        may_run_again = not rule.uses_attempt and rule.most != 0
+        is_local = task_type.name not in self._parts.runners.by_type
+        return may_run_again and is_local and not any(getattr(task_type, name) for name in _OTHER_FIELDS)
+
+    # Tasks
+
+    def type_of(self, task: StoredTask) -> TaskType | None:
+        """Return the type of a ready or running task if the task may join a relay; otherwise None."""
+        task_type = self.quick.get(task.type)
+        if task_type is None or task_type is not self._registry.types.get(task.type):
+            return None
+        if task.expires_at or task.in_order or task.runs_once or may_wait_apart_from_key(task):
+            return None
+        if self._parts.hooks.watches_attempts or (
+            self._limiter.is_limited and self._limiter.may_limit(task.type)
+        ):
+            return None
+        return task_type
+
+    def may_open(self, upcoming: Sequence[StoredTask]) -> bool:
+        """Whether the order alone decides which tasks begin next, given the first ready ones; note what holds now."""
+        parts, slots = self._parts, self._parts.slots
+        if self.type_of(upcoming[0]) is None:
+            return False
+        is_watched = parts.guard or slots.tuner or not self._is_allowed_by_writer()
+        # Each attempt has to look for its marker first.
+        if is_watched or parts.storage.has_markers or self._claimer.has_others_waiting or slots.ended:
+            return False
+        if slots.used() > slots.count:
+            return False
+        if self._early_inputs and not any(task.id == self._last_input for task in reversed(upcoming)):
+            self._early_inputs.clear()
+        self._slot_count = slots.count
+        running = (*(attempt.task for attempt in slots.attempts.values()), *self._limiter.hand_offs.values())
+        self._running_keys = {task.deduplication_key for task in running} - {None}
+        return True
+
+    def type_to_follow(self, ended: StoredTask, ready: StoredTask) -> TaskType | None:
+        """Return the type of the next ready task if that may take the slot of a completed one; otherwise None."""
+        # A dependent that becomes ready may come before the next task.
+        if ended.id not in self._childless and ended.id not in self._early_inputs:
+            return None
+        if not self._claimer.may_claim(None) or self._parts.slots.count != self._slot_count:
+            return None
+        if ended.held or ready.deduplication_key in self._running_keys:
+            return None
+        task_type = self.type_of(ready)
+        if task_type is None or self._registry.reason_to_park(ready) is not None:
+            return None
+        # The next transaction completes many hits at once, and reads the entries of the misses behind them.
+        return None if task_type.cache and self._parts.services.cache.hits.may_hit(ready) else task_type
+
+    def note_begun(self, task: StoredTask) -> None:
+        """Note that a task has joined the open relay."""
+        if task.deduplication_key is not None:
+            self._running_keys.add(task.deduplication_key)
+
+    # Dependents
+
+    async def look_at_dependents(self, tx: Transaction) -> None:
+        """Find out whether the next ready tasks all lead to the same dependents, as the children of one parent do."""
+        ready, _ = self._parts.ready.cache.known(tx.now)
+        if len(ready) < _FEW_WITH_DEPENDENTS or ready[-1].id == self._last_input:
+            return
+        *early, last = (task.id for task in ready)
+        early = [task_id for task_id in early if task_id not in self._childless]
+        if len(early) >= _FEW_WITH_DEPENDENTS and ready[-1].type in self.quick:
+            dependents = set(await tx.storage.get_dependent_ids(early))
+            are_shared = dependents.issubset(await tx.storage.get_dependent_ids([last]))
+            self._early_inputs, self._last_input = set(early if are_shared else ()), last
+
+    def forget_dependents(self) -> None:
+        """Note that a task may have got a new dependent."""
+        self._early_inputs, self._last_input = set(), None
