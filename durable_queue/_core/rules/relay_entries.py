@@ -19,9 +19,8 @@ from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.outcomes import Completed
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.storage.capabilities import CacheEntry
+from durable_queue._core.util.json_text import unlimited_text
 from durable_queue._core.util.times import EPOCH
-
-_encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
 
 def entry_of(ended: StoredTask, outcome: Completed, ready: StoredTask, at: int) -> bytes:
@@ -35,7 +34,7 @@ def entry_of(ended: StoredTask, outcome: Completed, ready: StoredTask, at: int) 
     """
     cached = [(one.name, one.text) for one in (outcome.entry, outcome.folders_entry) if one]
     result = outcome.result_text, outcome.result_facts, outcome.skipped, cached
-    return _encode(
+    return unlimited_text(
         (at, ended.id, to_micros(ended.started_at or EPOCH), ready.id, to_micros(ready.updated_at), *result)
     ).encode()
 

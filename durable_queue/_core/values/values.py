@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any
 
 import cattrs
+from cattrs.fns import identity
 
 from durable_queue._core.errors import PayloadError
 from durable_queue._core.model.facts import (
@@ -76,6 +77,7 @@ class ValueCodec:
             raise TypeError(
                 f"{type_name(annotation)} cannot be stored ({error.__cause__ or error})"
             ) from error
+        self._record_kinds = _kinds_in_record(converter, annotation)
 
     def write(self, value: object) -> tuple[JsonText | None, Facts]:
         """Return the text of a value and the facts about it; no text for None.
@@ -85,6 +87,9 @@ class ValueCodec:
         """
         if self._takes_anything:
             return write_undeclared(self._converter, value)
+        if self._record_kinds and json_text.is_record(value, self._record_kinds):
+            # Reading it back and comparing it would take longer than all else that a quick task costs.
+            return json_text.encode(value), {}
         try:
             text, facts = self._codec.write(self._codec.task_class(value))
         except PayloadError as error:
@@ -98,6 +103,20 @@ class ValueCodec:
             return self._codec.read({"value": data}, facts and {".value": facts}).value
         except PayloadError as error:
             raise _unwrapped(error) from None
+
+
+def _kinds_in_record(converter: cattrs.Converter, annotation: Any) -> frozenset[type]:
+    """Return the scalar types that a dict with this annotation stores as they are; none for any other annotation."""
+    if origin_of(annotation) is not dict or converter.get_unstructure_hook(annotation) is not identity:
+        return frozenset()
+    key, member = key_type(annotation), value_type(annotation)
+    if not (key is str or is_anything(key)):
+        return frozenset()
+    return (
+        json_text.SCALARS
+        if is_anything(member)
+        else frozenset(one for one in json_text.SCALARS if one is member)
+    )
 
 
 def _unwrapped(error: PayloadError) -> PayloadError:

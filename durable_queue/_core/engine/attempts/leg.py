@@ -25,7 +25,7 @@ from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.engine.templating import has_outputs
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.rules.outcomes import Completed, Outcome
-from durable_queue._core.util.json_text import SCALARS
+from durable_queue._core.util.json_text import SCALARS, is_record
 from durable_queue._core.util.loops import Returned, run_sync
 from durable_queue._core.util.subprocesses import ended_subprocesses
 
@@ -86,8 +86,22 @@ class Leg(Attempt):
         super().__init__(task, task_type, None, services, relay)
 
     def _begin(self) -> None:
-        if not self._is_taken_over:
+        """Leave that to `begin`, because a leg may begin in a thread."""
+
+    def begin(self, context: Context | None = None) -> None:
+        """Begin in the event loop. With a context, run in that, and at once as far as that needs no wait."""
+        if context is None:
             super()._begin()
+        else:
+            asyncio.Task(self._main_at_once(), name=self._name, context=context, eager_start=True)
+
+    async def _main_at_once(self) -> None:
+        # An eager task runs before its constructor has returned.
+        main_task = asyncio.current_task()
+        assert main_task is not None
+        self.main_task = main_task
+        main_task.add_done_callback(self._on_main_done)
+        await self._main()
 
     def _expect_start(self) -> None:
         """Reserve nothing: no limit applies to a leg, even if the queue has some."""
@@ -97,12 +111,10 @@ class Leg(Attempt):
         self.outcome, self.successor, self._time_and_jitter = outcome, successor, (at, 0.5)
         self._phase, self._backend.has_ended, self.is_in_thread = "ended", True, False
 
-    def try_to_pass_on(self) -> bool:
-        """Offer the slot of an attempt that has ended in the event loop, and return whether another has taken it."""
-        outcome = self.outcome
-        if type(outcome) is Completed and self.new_tasks is None and self._backend.is_undisturbed:
-            return self._relay.pass_on(self, outcome, in_thread=False) is not None
-        return False
+    @property
+    def has_simply_returned(self) -> bool:
+        """Whether the attempt has ended with a result, and its write has nothing else to store."""
+        return type(self.outcome) is Completed and self.new_tasks is None and self._backend.is_undisturbed
 
     # In the thread
 
@@ -133,9 +145,11 @@ class Leg(Attempt):
         task_type, backend, cache_use = self._type, self._backend, self._services.cache_use
         if not backend.is_undisturbed or backend.process.in_forked_child:
             return None
-        if type(value) not in SCALARS and (has_outputs(value) or inspect.isawaitable(value)):
+        is_plain = type(value) in SCALARS or is_record(value)
+        if not is_plain and (has_outputs(value) or inspect.isawaitable(value)):
             return None
-        if self._is_in_doubt(task_type, value) and self._subprocesses_before != ended_subprocesses():
+        is_in_doubt = (task_type.cache or not is_plain) and self._is_in_doubt(task_type, value)
+        if is_in_doubt and self._subprocesses_before != ended_subprocesses():
             return None
         with cache_use.lock:
             if cache_use.users or not self._relay.is_going:

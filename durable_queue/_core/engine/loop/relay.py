@@ -18,9 +18,11 @@ Only `pass_on` and `halt` run in other threads. `attempts/leg.py` has the attemp
 """
 
 import contextvars
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import UTC, timedelta
 from functools import partial
+from typing import cast
 
 from durable_queue._core.clock import TimerHandle
 from durable_queue._core.engine.attempts.attempt import Attempt
@@ -65,6 +67,8 @@ class Relay:
         self._lock = parts.services.cache_use.lock
         # The ready tasks that may follow, the next one last.
         self._upcoming: list[StoredTask] = []
+        # The legs that have returned in the event loop, and are about to pass their slots on.
+        self._returned: deque[Leg] = deque()
         self._deadline = self._next_tick = 0.0
         self._now, self._micros = EPOCH, 0
         self._timer: TimerHandle | None = None
@@ -76,8 +80,11 @@ class Relay:
 
     def leg_for(self, task: StoredTask) -> Leg | None:
         """Begin and return the attempt of a task whose claim is stored, if it may join a relay."""
-        task_type = self._joining.type_of(task)
-        return None if task_type is None else Leg(task, task_type, self._services, self)
+        if (task_type := self._joining.type_of(task)) is None:
+            return None
+        leg = Leg(task, task_type, self._services, self)
+        leg.begin()
+        return leg
 
     def open(self) -> None:
         """Let the running legs pass their slots on for a while, if the next ready task may join."""
@@ -173,14 +180,43 @@ class Relay:
     def attempt_ended(self, attempt: Attempt) -> None:
         """Let a leg that has ended in the event loop pass its slot on, or else put it in line for the next write."""
         assert isinstance(attempt, Leg)
-        # A stop may have dropped the attempt.
-        if self.is_going and self._slots.attempts.get(attempt.task.id) is attempt:
+        if not (self.is_going and attempt.has_simply_returned):
+            self.halt()
+            self._slots.attempt_ended(attempt)
+            return
+        self._returned.append(attempt)
+        if len(self._returned) == 1:
+            self._services.loop.call_soon(self._pass_on_in_loop)
+
+    def _pass_on_in_loop(self) -> None:
+        """Pass the slots of the returned legs on. A successor that returns without a wait joins them at once.
+
+        A turn of the event loop for each task would take a third of its time. The loop gets one after each `_TICK`.
+        """
+        returned, until = self._returned, self._clock.monotonic() + _TICK
+        try:
+            while returned and self._clock.monotonic() < until:
+                try:
+                    self._pass_on_or_end(returned[0])
+                finally:
+                    # Only now, so that `attempt_ended` does not ask for another turn.
+                    returned.popleft()
+        finally:
+            if returned:
+                self._services.loop.call_soon(self._pass_on_in_loop)
+
+    def _pass_on_or_end(self, leg: Leg) -> None:
+        successor = None
+        # A stop may have dropped the leg, and a cancel may have come since it has ended.
+        if self._slots.attempts.get(leg.task.id) is leg and leg.has_simply_returned:
             with self._lock:
-                if attempt.try_to_pass_on():
-                    self.collect()
-                    return
-        self.halt()
-        self._slots.attempt_ended(attempt)
+                successor = self.pass_on(leg, cast(Completed, leg.outcome), in_thread=False)
+        if successor is None:
+            self.halt()
+            self._slots.attempt_ended(leg)
+        else:
+            self.collect()
+            successor.begin(self.context.copy())
 
     # Storing what has run
 
@@ -239,7 +275,7 @@ class Relay:
     def stop(self) -> None:
         """Forget what is not stored. The log stays if it has any of that, for the next holder of the lock."""
         self.close()
-        self._needs_batch = False
+        self._needs_batch, self._returned = False, deque()
         self.note_claims_stored()
         parts = self._parts
         is_ours = parts.lock.is_ours and not parts.status.process.in_forked_child
