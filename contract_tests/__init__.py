@@ -35,6 +35,7 @@ from contract_tests._capabilities.limit_notes import LimitNotesArea
 from contract_tests._capabilities.markers import MarkersArea
 from contract_tests._capabilities.metadata import MetadataArea
 from contract_tests._capabilities.read_ahead import AheadArea
+from contract_tests._capabilities.relay import RelayArea
 from contract_tests._capabilities.requests import MailboxArea
 from contract_tests._capabilities.rewriting import RewritingArea
 from contract_tests._capabilities.shared import SharedArea
@@ -78,6 +79,7 @@ class QueueStorageContract(
     ReadsArea,
     SizesArea,
     # The capabilities
+    RelayArea,
     LimitNotesArea,
     InOrderArea,
     CacheArea,

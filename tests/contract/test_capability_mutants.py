@@ -25,6 +25,7 @@ from durable_queue.storage import (
     indexed_key,
 )
 from durable_queue_sqlite import SqliteQueueStorage
+from durable_queue_sqlite._file.relay_log import FileRelayLog
 from tests.contract.markers import mark_in_file
 
 ALL = ~Capability.NONE
@@ -415,6 +416,40 @@ class ChecksTheKeyOfANote(ForwardingStorage):
             await super().apply(changes)
 
 
+def _with_log(name, **methods):
+    """Return a wrapper whose relay log is a real one with some other methods."""
+
+    def relay_log(self):
+        return type(name, (FileRelayLog,), methods)(self.inner.path)
+
+    return type(name, (ForwardingStorage,), {"relay_log": property(relay_log)})
+
+
+def _append_in_memory(log, entry, *, is_first):
+    log.entries = [entry] if is_first else [*log.entries, entry]
+    return True
+
+
+def _append_to_first(log, entry, *, is_first):
+    return FileRelayLog.append(log, entry, is_first=is_first and not log.read())
+
+
+fails("test_entries_of_the_relay_come_back")(
+    _with_log("SplitsLines", read=lambda log: b"\n".join(FileRelayLog.read(log)).splitlines())
+)
+fails("test_a_first_entry_replaces_the_others")(_with_log("KeepsEarlierRelays", append=_append_to_first))
+fails("test_a_first_entry_replaces_the_others")(_with_log("NeverClears", clear=lambda log: None))
+fails("test_an_entry_is_kept_before_close")(
+    _with_log("LogsInMemory", entries=[], append=_append_in_memory, read=lambda log: log.entries)
+)
+fails("test_a_refused_entry_leaves_the_others")(
+    _with_log(
+        "HidesRefusal",
+        append=lambda *arguments, **options: FileRelayLog.append(*arguments, **options) or True,
+    )
+)
+
+
 async def run(wrapper, test, path):
     method = getattr(Contract(), test)
     fixtures = {
@@ -460,6 +495,7 @@ async def test_preconditions_have_to_see_the_front(tmp_path):
         (Capability.ENCRYPTION, "test_every_text_is_rewritten"),
         (Capability.CACHE, "test_entries_come_back_by_name"),
         (Capability.LIMIT_NOTES, "test_notes_come_back"),
+        (Capability.RELAY, "test_entries_of_the_relay_come_back"),
         (Capability.IN_ORDER, "test_the_fields_of_the_order_come_back"),
         (Capability.STRICT_ORDER, "test_a_strict_task_comes_back_strict"),
     ],

@@ -60,10 +60,6 @@ def check_needs(storage: QueueStorage) -> None:
         raise TypeError(f"{name} declares {', and '.join(unmet)}; declare both or neither")
     if (Capability.REQUESTS in declared) != (storage.consumer_mailbox is not None):
         raise TypeError(f"{name} must have both Capability.REQUESTS and a consumer_mailbox, or neither")
-    if Capability.RELAY in declared and storage.relay_log is None:
-        raise TypeError(
-            f"{name} declares Capability.RELAY, but has no relay_log; give it one, or declare less"
-        )
 
 
 def check_overrides(storage: QueueStorage) -> None:

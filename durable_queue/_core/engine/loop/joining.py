@@ -126,8 +126,11 @@ class Joining:
         self._running_keys = {task.deduplication_key for task in running} - {None}
         return True
 
-    def type_to_follow(self, ended: StoredTask, ready: StoredTask) -> TaskType | None:
+    def type_to_follow(self, ended: StoredTask, outcome: Completed, ready: StoredTask) -> TaskType | None:
         """Return the type of the next ready task if that may take the slot of a completed one; otherwise None."""
+        # Long work is stored at once, even if its type is usually quick.
+        if outcome.duration is not None and outcome.duration >= _QUICK:
+            return None
         # A dependent that becomes ready may come before the next task.
         if ended.id not in self._childless and ended.id not in self._early_inputs:
             return None

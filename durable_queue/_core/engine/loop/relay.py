@@ -109,7 +109,7 @@ class Relay:
         if not (self.is_going and upcoming and time < self._deadline):
             return None
         ready = upcoming[-1]
-        if (task_type := joining.type_to_follow(leg.task, ready)) is None:
+        if (task_type := joining.type_to_follow(leg.task, outcome, ready)) is None:
             return None
         cached = None
         if in_thread:
