@@ -103,7 +103,7 @@ SIGNATURES = {
         "storage, *, tasks, schedules, clock, max_concurrent_tasks, storage_retry_delay, random_fraction, "
         "id_generator, max_interruptions, converter, stop_grace, retention, on_unknown_type, failure_history, "
         "rerun_interrupted, standby, middleware, capture, encryption, gates, log_tracebacks, "
-        "max_tasks_per_process, process_initializer, resolve_type, start"
+        "max_tasks_per_process, process_initializer, resolve_type, start, relay"
     ),
     DurableQueue.register: (
         "task_class, handler, *, type, retries, retry_policy, retry_if, retry_delay, timeout, rerun_interrupted, "

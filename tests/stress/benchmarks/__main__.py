@@ -14,6 +14,7 @@ from tests.stress.benchmarks import measuring, page, report
 from tests.stress.benchmarks.measuring import Table
 
 MODULES = (
+    "quick_tasks",
     "everyday",
     "costs",
     "scripts",

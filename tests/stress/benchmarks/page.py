@@ -10,18 +10,16 @@ from tests.stress.benchmarks import report
 from tests.stress.benchmarks.measuring import ROOT, Table
 
 PATHS: Final = (ROOT / "docs/explanation/performance.md", ROOT / "docs/maintainers/benchmarks.md")
-SEPARATE: Final = ("small_calls", "short_commands", "flexiq", "batches")
+SEPARATE: Final = ("quick_tasks", "scripts", "small_calls", "short_commands", "flexiq", "batches", "postgres")
 """The tables that may come from a run of their own. Each bears the name of its module, and then says its machine."""
 
 SECTIONS: Final = (
     "everyday",
     "costs",
-    "scripts",
     "throughput",
     "latency",
     "features",
     "million",
-    "postgres",
     *SEPARATE,
 )
 """The tables of the pages. Each stands between two comments that bear its name."""
