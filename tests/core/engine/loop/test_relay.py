@@ -379,7 +379,7 @@ async def test_retries_priorities_groups_and_keys_take_part(new_track):
         ({}, {"encryption": Keys([new_key()])}),
         ({}, {"clock": FakeQueueClock()}),
     ],
-    ids=lambda options: "".join(options),
+    ids="".join,
 )
 async def test_these_have_each_claim_synced(new_track, tmp_path, options, queue):
     """S36.5."""
