@@ -1670,9 +1670,9 @@ class DurableQueue(QueueBase):
         """
         check_name(task_id, "task_id")
         self._engine.binding.bind()
-        if (consumer := self._engine.consumer_if_made) is not None and not self._engine.faults.is_failing:
+        if (consumer := self._engine.consumer_if_made) is not None:
             # The caller may have heard from the task itself that it runs.
-            await consumer.relay.until_claimed(task_id)
+            await consumer.relay.until_claimed(task_id, unless_failing=True)
         return await self._engine.writer.read(self._engine.storage.get(task_id))
 
     async def get_tasks(

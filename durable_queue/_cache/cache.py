@@ -114,6 +114,8 @@ class Cache:
     async def look_up(self, call: CachedCall) -> Completed | Miss:
         """Return the outcome of a hit, or what `remember` needs.
 
+        A relay's thread calls this without an event loop, so `_is_certain_miss` in `seam.py` has to rule out each wait.
+
         Raises:
             PayloadError: the function has to run, and reads something that cannot be compared.
         """

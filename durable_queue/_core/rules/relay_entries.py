@@ -15,6 +15,7 @@ from typing import TypeGuard
 from durable_queue._core.model.tasks import CLAIMABLE_STATUSES, StoredTask, TaskStatus, from_micros, to_micros
 from durable_queue._core.rules import transitions
 from durable_queue._core.rules.children import conclude_with
+from durable_queue._core.rules.concluding import NO_JITTER
 from durable_queue._core.rules.dependencies import settle
 from durable_queue._core.rules.outcomes import Completed
 from durable_queue._core.rules.transaction import Transaction
@@ -32,33 +33,38 @@ def entry_of(ended: StoredTask, outcome: Completed, ready: StoredTask, at: int) 
         ready: the stored record of the next task.
         at: the time of both, in microseconds.
     """
-    cached = [(one.name, one.text) for one in (outcome.entry, outcome.folders_entry) if one]
-    result = outcome.result_text, outcome.result_facts, outcome.skipped, cached
-    return unlimited_text(
-        (at, ended.id, to_micros(ended.started_at or EPOCH), ready.id, to_micros(ready.updated_at), *result)
-    ).encode()
+    entry, folders = outcome.entry, outcome.folders_entry
+    fields = (
+        at,
+        ended.id,
+        to_micros(ended.started_at or EPOCH),
+        ready.id,
+        to_micros(ready.updated_at),
+        outcome.result_text,
+        outcome.result_facts,
+        outcome.skipped,
+        entry and (entry.name, entry.text),
+        folders and (folders.name, folders.text),
+    )
+    return unlimited_text(fields).encode()
 
 
 class _Entry:
     """What `entry_of` has written."""
 
     def __init__(self, entry: bytes) -> None:
-        at, self.ended_id, started_at, self.ready_id, updated_at, text, facts, skipped, cached = json.loads(
-            entry
+        fields = json.loads(entry)
+        at, self.ended_id, started_at, self.ready_id, updated_at, text, facts, skipped, cached, folders = (
+            fields
         )
         self.at, self._started_at, self._updated_at = map(from_micros, (at, started_at, updated_at))
-        entry_of_call, folders_entry, *_ = (
-            *(CacheEntry(name, body, self.at) for name, body in cached),
-            None,
-            None,
-        )
         self.outcome = Completed(
             result_text=text,
             result_facts=facts,
             skipped=skipped,
             duration=max(self.at - self._started_at, timedelta(0)),
-            entry=entry_of_call,
-            folders_entry=folders_entry,
+            entry=cached and CacheEntry(cached[0], cached[1], self.at),
+            folders_entry=folders and CacheEntry(folders[0], folders[1], self.at),
         )
 
     def ends(self, task: StoredTask | None) -> TypeGuard[StoredTask]:
@@ -80,7 +86,9 @@ async def replay(tx: Transaction, log: Sequence[bytes]) -> None:
     for entry in entries:
         if entry.ends(ended := tx.records.get(entry.ended_id) or stored.get(entry.ended_id)):
             completed.append(
-                await conclude_with(tx, ended, entry.outcome, None, at=entry.at, jitter=0.5, keep_failures=0)
+                await conclude_with(
+                    tx, ended, entry.outcome, None, at=entry.at, jitter=NO_JITTER, keep_failures=0
+                )
             )
         if is_of_this_store and entry.begins(
             ready := tx.records.get(entry.ready_id) or stored.get(entry.ready_id)

@@ -174,14 +174,19 @@ def scalar_fields(converter: cattrs.Converter, kind: type) -> dict[str, type] | 
         hint = declared.get(field.name)
         # With `prefer_attrib_converters`, the converter of a field gets the text and not the path.
         if hint is Path and getattr(field, "converter", None) is None:
-            built_in: object = _FORM_HOOKS[Path]
-        elif hint in (str, int, float, bool):
-            built_in = converter.scalar_readers.get(hint), identity
+            is_built_in = _hooks_for(converter, hint) == _FORM_HOOKS[Path]
         else:
-            return None
-        if _hooks_for(converter, hint) != built_in:
+            is_built_in = hint in (str, int, float, bool) and reads_as_it_is(converter, hint)
+        if not is_built_in:
             return None
     return dict(sorted(declared.items()))
+
+
+def reads_as_it_is(converter: cattrs.Converter, scalar: Any) -> bool:
+    """Whether a scalar type of JSON has the built-in hooks, which change no value."""
+    if type(converter) is not Converter:
+        return False
+    return _hooks_for(converter, scalar) == (converter.scalar_readers.get(scalar), identity)
 
 
 def _hooks_for(converter: Converter, kind: Any) -> tuple[Read, Write]:

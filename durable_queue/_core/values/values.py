@@ -4,6 +4,7 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
+from types import NoneType
 from typing import Any
 
 import cattrs
@@ -24,6 +25,7 @@ from durable_queue._core.model.facts import (
 from durable_queue._core.util import json_text
 from durable_queue._core.util.json_text import JsonText
 from durable_queue._core.util.tags import Tag, content_of
+from durable_queue._core.values import mapping_hooks
 from durable_queue._core.values.annotations import (
     alternatives,
     cached,
@@ -40,6 +42,7 @@ from durable_queue._core.values.annotations import (
     value_type,
 )
 from durable_queue._core.values.codec import ClassCodec
+from durable_queue._core.values.converter import reads_as_it_is
 from durable_queue._core.values.fitting import fits, wrong_class, wrong_type
 from durable_queue._core.values.hooks import Inside, check_dropped
 from durable_queue._core.values.passage import Dropping, dropping
@@ -77,7 +80,7 @@ class ValueCodec:
             raise TypeError(
                 f"{type_name(annotation)} cannot be stored ({error.__cause__ or error})"
             ) from error
-        self._record_kinds = _kinds_in_record(converter, annotation)
+        self._flat_kinds = _kinds_in_flat_dict(converter, annotation)
 
     def write(self, value: object) -> tuple[JsonText | None, Facts]:
         """Return the text of a value and the facts about it; no text for None.
@@ -87,7 +90,7 @@ class ValueCodec:
         """
         if self._takes_anything:
             return write_undeclared(self._converter, value)
-        if self._record_kinds and json_text.is_record(value, self._record_kinds):
+        if self._flat_kinds and json_text.is_flat_dict(value, self._flat_kinds):
             # Reading it back and comparing it would take longer than all else that a quick task costs.
             return json_text.encode(value), {}
         try:
@@ -105,18 +108,21 @@ class ValueCodec:
             raise _unwrapped(error) from None
 
 
-def _kinds_in_record(converter: cattrs.Converter, annotation: Any) -> frozenset[type]:
+def _kinds_in_flat_dict(converter: cattrs.Converter, annotation: Any) -> frozenset[type]:
     """Return the scalar types that a dict with this annotation stores as they are; none for any other annotation."""
     if origin_of(annotation) is not dict or converter.get_unstructure_hook(annotation) is not identity:
         return frozenset()
     key, member = key_type(annotation), value_type(annotation)
-    if not (key is str or is_anything(key)):
-        return frozenset()
-    return (
+    kinds = (
         json_text.SCALARS
         if is_anything(member)
         else frozenset(one for one in json_text.SCALARS if one is member)
     )
+    # A hook of the application might read something else than what was written.
+    has_our_hooks = converter.get_structure_hook(annotation).__module__ == mapping_hooks.__name__ and all(
+        reads_as_it_is(converter, kind) for kind in {str, *kinds} - {NoneType}
+    )
+    return kinds if has_our_hooks and (key is str or is_anything(key)) else frozenset()
 
 
 def _unwrapped(error: PayloadError) -> PayloadError:

@@ -24,13 +24,14 @@ from durable_queue._core.engine.handlers.backend import current_backend
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.engine.templating import has_outputs
 from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.rules.concluding import NO_JITTER
 from durable_queue._core.rules.outcomes import Completed, Outcome
-from durable_queue._core.util.json_text import SCALARS, is_record
+from durable_queue._core.util.json_text import is_flat_json
 from durable_queue._core.util.loops import Returned, run_sync
 from durable_queue._core.util.subprocesses import ended_subprocesses
 
 
-class Track(Owner, Protocol):
+class RelayOfLeg(Owner, Protocol):
     """What a leg needs of `Relay`, which owns it.
 
     Attributes:
@@ -65,6 +66,7 @@ class Leg(Attempt):
 
     _type: TaskType
     _job: asyncio.Future[Returned]
+    _context: Context
     # For the first leg of a stretch, the last one so far.
     _last: Leg | None = None
     _outcome_from_thread: Outcome | None = None
@@ -74,7 +76,7 @@ class Leg(Attempt):
         task: StoredTask,
         task_type: TaskType,
         services: Services,
-        relay: Track,
+        relay: RelayOfLeg,
         before: Leg | None = None,
         cached: CachedAttempt | None = None,
     ) -> None:
@@ -108,8 +110,11 @@ class Leg(Attempt):
 
     def note_passed(self, outcome: Completed, successor: Leg, at: datetime) -> None:
         """End the attempt, whose slot another has now."""
-        self.outcome, self.successor, self._time_and_jitter = outcome, successor, (at, 0.5)
-        self._phase, self._backend.has_ended, self.is_in_thread = "ended", True, False
+        self.outcome, self.successor = outcome, successor
+        self._time_and_jitter = at, NO_JITTER
+        self._phase = "ended"
+        self._backend.has_ended = True
+        self.is_in_thread = False
 
     @property
     def has_simply_returned(self) -> bool:
@@ -125,12 +130,16 @@ class Leg(Attempt):
             value = call()
             while relay.is_going and (successor := leg._pass_on_from_thread(value, first=self)):
                 leg = successor
-                value = relay.context.copy().run(leg._prepare_and_call)  # noqa: SLF001 - the same class
+                value = leg._call_in_own_context()  # noqa: SLF001 - the same class
         except BaseException:
             # The failure may limit the other tasks, as `RetryAfter` does. Other threads must not wait to hear of it.
             relay.halt()
             raise
         return value
+
+    def _call_in_own_context(self) -> Any:
+        self._context = self._relay.context.copy()
+        return self._context.run(self._prepare_and_call)
 
     def _prepare_and_call(self) -> Any:
         current_backend.set(self._backend)
@@ -145,10 +154,10 @@ class Leg(Attempt):
         task_type, backend, cache_use = self._type, self._backend, self._services.cache_use
         if not backend.is_undisturbed or backend.process.in_forked_child:
             return None
-        is_plain = type(value) in SCALARS or is_record(value)
-        if not is_plain and (has_outputs(value) or inspect.isawaitable(value)):
+        is_flat = is_flat_json(value)
+        if not is_flat and (has_outputs(value) or inspect.isawaitable(value)):
             return None
-        is_in_doubt = (task_type.cache or not is_plain) and self._is_in_doubt(task_type, value)
+        is_in_doubt = (task_type.cache or not is_flat) and self._is_in_doubt(task_type, value)
         if is_in_doubt and self._subprocesses_before != ended_subprocesses():
             return None
         with cache_use.lock:
@@ -198,10 +207,18 @@ class Leg(Attempt):
     async def _value_of_job(self) -> Any:
         value = (await self._job).value
         self.is_in_thread = False
+        # If the function has returned a coroutine, the cache has to go on seeing what that reads.
+        for variable, content in self._context.items():
+            variable.set(content)
         return await self._resolve(value)
 
     def _outcome_at_once(self, task_type: TaskType, value: object) -> Outcome | None:
         return self._outcome_from_thread or super()._outcome_at_once(task_type, value)
+
+    def _cancel(self) -> None:
+        # The asyncio task of a leg that has passed its slot on may be running another leg.
+        if self.successor is None:
+            super()._cancel()
 
     def _end(self, error: BaseException | None) -> None:
         if self._last is None:

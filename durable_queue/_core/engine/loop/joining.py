@@ -4,6 +4,10 @@ A task that follows another in a relay is taken from the head of the ready order
 That is right only if those rules would have chosen the same task. So a task may not join if any of them could apply.
 
 A power cut may forget that such a task has run. So it also has to be one that may run again.
+
+Other programs read such a task as pending while it runs. An enqueue there would take a pending holder of its
+deduplication key for work that is yet to be done, and drop the new call. So no task with such a key may join, and the
+first input of a task has to be claimed in the usual way.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -17,7 +21,7 @@ from durable_queue._core.engine.loop.parts import Parts
 from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue._core.model.tasks import StoredTask
 from durable_queue._core.rules.outcomes import Completed
-from durable_queue._core.rules.precedence import may_wait_apart_from_key
+from durable_queue._core.rules.precedence import may_have_to_wait
 from durable_queue._core.rules.transaction import Transaction
 
 WINDOW = 0.01
@@ -31,14 +35,16 @@ _HARMLESS_FIELDS = {
     *("version", "has_explicit_version", "migrate", "cache", "ignores_outputs"),
 }
 _OTHER_FIELDS = [field.name for field in attrs.fields(TaskType) if field.name not in _HARMLESS_FIELDS]
-"""A type that uses one of these stays out. So does one with a new option, until that is listed as harmless."""
+"""A type stays out unless each of these is `_UNUSED`. So does one with a new option that is not listed as harmless."""
+
+_UNUSED: tuple[object, ...] = (None, (), [], {}, set())
 
 _FEW_WITH_DEPENDENTS = 8
 """For fewer ready tasks with dependents, the reads of `Joining.look_at_dependents` cost more than a relay saves."""
 
 
 class Joining:
-    """Judges the tasks of one consumer. `type_of`, `type_to_follow` and `note_begun` may run in any thread.
+    """Judges the tasks of one consumer. `type_of` and `type_to_follow` may run in any thread.
 
     Args:
         parts: those of the queue.
@@ -57,9 +63,8 @@ class Joining:
         # The ready tasks whose dependents all wait for `_last_input` too, which is the last of them in the order.
         self._early_inputs: set[str] = set()
         self._last_input: str | None = None
-        # As of the opening of the relay.
-        self._slot_count = 0
-        self._running_keys: set[str | None] = set()
+        self._has_one_dependent = False
+        self._slots_at_opening = 0
 
     # Types
 
@@ -91,7 +96,9 @@ class Joining:
         rule = self._registry.interruption_of(task)
         may_run_again = not rule.uses_attempt and rule.most != 0
         is_local = task_type.name not in self._parts.runners.by_type
-        return may_run_again and is_local and not any(getattr(task_type, name) for name in _OTHER_FIELDS)
+        return (
+            may_run_again and is_local and all(getattr(task_type, name) in _UNUSED for name in _OTHER_FIELDS)
+        )
 
     # Tasks
 
@@ -100,7 +107,7 @@ class Joining:
         task_type = self.quick.get(task.type)
         if task_type is None or task_type is not self._registry.types.get(task.type):
             return None
-        if task.expires_at or task.in_order or task.runs_once or may_wait_apart_from_key(task):
+        if task.expires_at or task.in_order or task.runs_once or may_have_to_wait(task):
             return None
         if self._parts.hooks.watches_attempts or (
             self._limiter.is_limited and self._limiter.may_limit(task.type)
@@ -111,32 +118,29 @@ class Joining:
     def may_open(self, upcoming: Sequence[StoredTask]) -> bool:
         """Whether the order alone decides which tasks begin next, given the first ready ones; note what holds now."""
         parts, slots = self._parts, self._parts.slots
-        if self.type_of(upcoming[0]) is None:
-            return False
-        is_watched = parts.guard or slots.tuner or not self._is_allowed_by_writer()
-        # Each attempt has to look for its marker first.
-        if is_watched or parts.storage.has_markers or self._claimer.has_others_waiting or slots.ended:
-            return False
-        if slots.used() > slots.count:
+        # With markers, each attempt has to look for its own first.
+        sees_each_claim = (
+            parts.guard or slots.tuner or parts.storage.has_markers or not self._is_allowed_by_writer()
+        )
+        has_other_work = self._claimer.has_others_waiting or slots.ended or slots.used() > slots.count
+        if sees_each_claim or has_other_work or self.type_of(upcoming[0]) is None:
             return False
         if self._early_inputs and not any(task.id == self._last_input for task in reversed(upcoming)):
             self._early_inputs.clear()
-        self._slot_count = slots.count
-        running = (*(attempt.task for attempt in slots.attempts.values()), *self._limiter.hand_offs.values())
-        self._running_keys = {task.deduplication_key for task in running} - {None}
+        self._slots_at_opening = slots.count
         return True
 
     def type_to_follow(self, ended: StoredTask, outcome: Completed, ready: StoredTask) -> TaskType | None:
         """Return the type of the next ready task if that may take the slot of a completed one; otherwise None."""
         # Long work is stored at once, even if its type is usually quick.
-        if outcome.duration is not None and outcome.duration >= _QUICK:
+        if ended.held or (outcome.duration is not None and outcome.duration >= _QUICK):
             return None
         # A dependent that becomes ready may come before the next task.
         if ended.id not in self._childless and ended.id not in self._early_inputs:
             return None
-        if not self._claimer.may_claim(None) or self._parts.slots.count != self._slot_count:
+        if ready.is_input and not self._are_inputs_of_one_task(ended, ready):
             return None
-        if ended.held or ready.deduplication_key in self._running_keys:
+        if not self._claimer.may_claim(None) or self._parts.slots.count != self._slots_at_opening:
             return None
         task_type = self.type_of(ready)
         if task_type is None or self._registry.reason_to_park(ready) is not None:
@@ -144,10 +148,9 @@ class Joining:
         # The next transaction completes many hits at once, and reads the entries of the misses behind them.
         return None if task_type.cache and self._parts.services.cache.hits.may_hit(ready) else task_type
 
-    def note_begun(self, task: StoredTask) -> None:
-        """Note that a task has joined the open relay."""
-        if task.deduplication_key is not None:
-            self._running_keys.add(task.deduplication_key)
+    def _are_inputs_of_one_task(self, ended: StoredTask, ready: StoredTask) -> bool:
+        is_early = ended.id in self._early_inputs and ready.id in self._early_inputs
+        return is_early and self._has_one_dependent and ended.is_input and ended.is_owned
 
     # Dependents
 
@@ -162,6 +165,7 @@ class Joining:
             dependents = set(await tx.storage.get_dependent_ids(early))
             are_shared = dependents.issubset(await tx.storage.get_dependent_ids([last]))
             self._early_inputs, self._last_input = set(early if are_shared else ()), last
+            self._has_one_dependent = len(dependents) == 1
 
     def forget_dependents(self) -> None:
         """Note that a task may have got a new dependent."""

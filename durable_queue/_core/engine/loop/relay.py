@@ -5,14 +5,17 @@ has simply returned may *pass* its slot to the next ready task. The relay first 
 log, which says what the one has returned and that the other begins. The log outlives the process, and the next holder
 of the consumer lock stores what it says (see `rules/relay_entries.py`). It does not outlive a power cut.
 
-    idle --open--> open --close--> behind --the claims are stored--> idle
+    idle --open--> going --halt--> halted --close--> closed --take_batch--> writing --the claims are stored--> idle
+
+Any thread may `halt` the relay, which only keeps further tasks from beginning. `close` halts it too, and runs in the
+event loop. Whoever closes it outside a transaction has to wake the writer, as `close_and_wake` does.
 
 The relay *closes* when its time is up, and before any transaction. The next transaction then begins with its outcomes
 and claims. So each rule sees the records that it would see without a relay, and nobody hears of an outcome before it is
 synced. The tasks that have not passed their slots on end as any attempt does.
 
 If that write fails, the legs become ordinary ended attempts, and `FailedWrites` deals with their outcomes. Their claims
-go into every transaction until one is stored.
+go into every transaction until one is stored. So a storage that refuses one of these claims holds up all writes.
 
 Only `pass_on` and `halt` run in other threads. `attempts/leg.py` has the attempt's side.
 """
@@ -96,7 +99,7 @@ class Relay:
         self._upcoming, self._deadline = upcoming[::-1], self._clock.monotonic() + seconds
         self._next_tick, self.context = 0.0, contextvars.copy_context()
         # A task that turns out to be slow must not keep the outcomes before it from being stored.
-        self._timer = self._clock.call_later(timedelta(seconds=WINDOW), self.end)
+        self._timer = self._clock.call_later(timedelta(seconds=WINDOW), self.close_and_wake)
         with self._lock:
             self.is_open = self.is_going = True
 
@@ -128,7 +131,7 @@ class Relay:
             if cached is not None:
                 cached.end(None)
             return None
-        joining.note_begun(upcoming.pop())
+        upcoming.pop()
         claimed = transitions.claim(ready, self._now)
         successor = Leg(claimed, task_type, self._services, self, leg if in_thread else None, cached)
         leg.note_passed(outcome, successor, self._now)
@@ -160,7 +163,7 @@ class Relay:
         self._unstored.update(self.passed)
         self._parts.ready.cache.expect_relays_of(len(self.passed))
 
-    def end(self) -> None:
+    def close_and_wake(self) -> None:
         """Close, and wake the writer if there is anything to store."""
         self.close()
         if self.passed:
@@ -230,7 +233,7 @@ class Relay:
         self._needs_batch = False
         return Batch(list(self.passed), is_relayed=True)
 
-    def put_claims(self, tx: Transaction) -> None:
+    def close_and_put_claims(self, tx: Transaction) -> None:
         """Close, and put the claims that are not stored into a transaction which lacks the batch of `take_batch`."""
         self.close()
         if self._needs_batch:
@@ -251,15 +254,24 @@ class Relay:
 
     def is_ahead(self, task_id: str) -> bool:
         """Whether a task has begun, and its claim is not stored."""
+        # A copy, because a thread may append meanwhile.
         return any(leg.successor and leg.successor.task.id == task_id for leg in self.passed.copy())
 
-    async def until_claimed(self, task_id: str) -> None:
+    async def until_claimed(self, task_id: str, *, unless_failing: bool = False) -> None:
         """Return once the claim of a task that has begun is stored, or the queue has given that up."""
+        faults = self._parts.faults
         if self.is_ahead(task_id):
-            self.end()
-            await self._parts.notifier.until(lambda: not self.is_ahead(task_id))
+            self.close_and_wake()
+            await self._parts.notifier.until(
+                lambda: not self.is_ahead(task_id) or (unless_failing and faults.is_failing)
+            )
 
     # The log
+
+    @property
+    def has_left_work(self) -> bool:
+        """Whether a stop has given up outcomes that are only in the log. The queue may have kept the lock."""
+        return bool(self._unstored) and not self._parts.status.is_started
 
     async def replay_log(
         self, write: Callable[[Callable[[Transaction], Awaitable[None]]], Awaitable[None]]

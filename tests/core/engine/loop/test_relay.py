@@ -7,6 +7,8 @@ import contextvars
 import threading
 from contextlib import nullcontext
 from datetime import timedelta
+from functools import wraps
+from pathlib import Path
 
 import attrs
 import pytest
@@ -43,6 +45,20 @@ def raising(error):
         raise error
 
     return scene
+
+
+def wrapped(function):
+    return wraps(function)(lambda *arguments: function(*arguments))  # noqa: PLW0108 - it makes a plain function
+
+
+@task(cache=True)
+@wrapped
+async def text_of(folder: str, number: int) -> str:
+    return Path(folder, f"{number}.txt").read_text("utf-8")  # noqa: ASYNC240 - the cache has to see this read
+
+
+@task
+def nothing() -> None: ...
 
 
 # What runs
@@ -120,6 +136,29 @@ async def test_functions_and_coroutines_take_turns(tmp_path):
         assert ran == list(range(60))
         assert [one.result for one in records] == [one % 5 >= 3 for one in range(60)]
         assert storage.relay_log.passes > 50
+
+
+async def test_the_cache_sees_what_a_wrapped_coroutine_reads(tmp_path):
+    """S36.2: the wrapper is called in the thread of the relay, and its coroutine in the event loop."""
+    for number in range(12):
+        (tmp_path / f"{number}.txt").write_text("old", "utf-8")
+
+    async def texts():
+        async with (
+            Watched(tmp_path / "queue.db") as storage,
+            DurableQueue(storage, tasks=[text_of, nothing]) as queue,
+        ):
+            calls = [
+                one for number in range(12) for one in (text_of.bind(str(tmp_path), number), nothing.bind())
+            ]
+            records = await queue.wait_all(await queue.enqueue_all(calls))
+            return {one.result for one in records[::2]}, storage.relay_log.passes
+
+    found, passes = await texts()
+    assert (found, passes > 15) == ({"old"}, True)
+    for number in range(12):
+        (tmp_path / f"{number}.txt").write_text("edited", "utf-8")
+    assert (await texts())[0] == {"edited"}
 
 
 # What ends a relay
@@ -314,7 +353,7 @@ async def test_a_dependent_keeps_its_place(new_track):
         assert track.passes > 30
 
 
-async def test_the_inputs_of_one_task_form_a_relay(new_track):
+async def test_the_dependencies_of_one_task_form_a_relay(new_track):
     """S36.1."""
     async with new_track(40) as track:
         await track.queue.enqueue(track.work.bind(-1), priority=1, depends_on=track.ids)
@@ -324,21 +363,48 @@ async def test_the_inputs_of_one_task_form_a_relay(new_track):
         assert track.passes > 30
 
 
-async def test_two_ready_tasks_with_one_key_take_turns(new_track):
-    """S36.4, S2.22."""
-    may_end = asyncio.Event()
-    async with new_track(20, queue={"max_concurrent_tasks": 2}) as track:
-        # Only a cancel or a retry leaves two such tasks without a dependency between them.
-        for number in 10, 12:
-            stored = await track.storage.get(track.ids[number])
-            await track.storage.update(attrs.evolve(stored, deduplication_key="key"))
-        track.scenes[10] = lambda _: may_end.wait()
-        await track.queue.start()
-        await eventually(lambda: 19 in track.ran)
+@pytest.mark.parametrize("as_input", [False, True])
+async def test_another_connection_knows_that_a_key_has_begun(new_track, tmp_path, as_input):
+    """S36.1, S2.3: otherwise it would drop the call that is to follow."""
 
-        assert track.passes
-        assert 12 not in track.ran
+    @task
+    def total(numbers: list[int]) -> None: ...
+
+    may_end, options = asyncio.Event(), {"deduplication_key": "key", "deduplicate_running": False}
+    async with new_track(20) as track:
+        track.queue.register(total)
+        call = (
+            total.bind([track.work.bind(-one).output for one in range(1, 20)])
+            if as_input
+            else track.work.bind(-1)
+        )
+        first = await track.queue.enqueue(call, **options)
+        track.scenes[-1] = lambda _: may_end.wait()
+        await track.queue.start()
+        await eventually(lambda: -1 in track.ran)
+        async with DurableQueue(tmp_path / "queue.db", tasks=[track.work, total], start=False) as other:
+            second = await other.enqueue(total.bind([]) if as_input else call, **options)
         may_end.set()
+
+        assert second != first
+        assert track.passes > 15
+
+
+async def test_the_inputs_of_a_call_form_a_relay(new_track):
+    """S36.1."""
+
+    @task
+    def total(numbers: list[int]) -> int:
+        return sum(numbers)
+
+    async with new_track(0) as track:
+        track.queue.register(total)
+        track.ids = [
+            await track.queue.enqueue(total.bind([track.work.bind(one).output for one in range(40)]))
+        ]
+
+        assert (await track.finish())[0].result == sum(range(40))
+        assert track.passes > 30
 
 
 # Who takes part
@@ -352,7 +418,7 @@ async def test_retries_priorities_groups_and_keys_take_part(new_track):
             options = {
                 "group": "all",
                 "priority": 3,
-                "deduplication_key": f"key {number}",
+                "key": f"key {number}",
                 "retry_policy": AT_ONCE,
             }
             track.ids.append(await track.queue.enqueue(call, **options))
@@ -471,9 +537,6 @@ async def test_what_a_stop_cannot_store_is_stored_by_the_next_start(new_track, t
         "durable_queue._core.engine.lifecycle.lifecycle.CLEANUP_GRACE", timedelta(seconds=0.01)
     )
 
-    async def refuse(*_):
-        raise StorageError("no")
-
     def break_storage(_):
         track.storage.around_write = refuse
 
@@ -487,6 +550,63 @@ async def test_what_a_stop_cannot_store_is_stored_by_the_next_start(new_track, t
         track.storage.around_write = None
         await track.finish()
         assert track.ran == [*range(20), 19]
+
+
+async def refuse(*_):
+    raise StorageError("no", kind="locked")
+
+
+async def test_a_read_does_not_wait_for_a_claim_that_is_refused(new_track):
+    """S36.2."""
+    may_end = asyncio.Event()
+    async with new_track(20, queue={"storage_retry_delay": 0.001}) as track:
+        track.scenes[10] = lambda _: may_end.wait()
+        await track.queue.start()
+        await eventually(lambda: 10 in track.ran)
+        track.storage.around_write = refuse
+
+        assert (await track.queue.get_task(track.ids[10])).status is TaskStatus.PENDING
+        track.storage.around_write = None
+        may_end.set()
+
+
+async def test_a_cancel_after_a_failed_write_stops_no_other_task(new_track):
+    """S36.6."""
+    may_end = asyncio.Event()
+    async with new_track(20, queue={"storage_retry_delay": 0.3}) as track:
+        track.scenes[10] = lambda _: may_end.wait()
+        await track.queue.start()
+        await eventually(lambda: 10 in track.ran)
+        track.storage.around_write = refuse
+        await track.queue.get_task(track.ids[10])
+        track.storage.around_write = None
+        await track.queue.cancel(track.ids[9], force=True)
+        may_end.set()
+        await track.queue.drain()
+
+        assert await stored_statuses(track, 9, 10, 19) == ["completed"] * 3
+        assert track.ran == list(range(20))
+
+
+@pytest.mark.parametrize("kind", ["plain"])
+async def test_a_stopped_queue_that_keeps_the_lock_knows_what_has_run(new_track, monkeypatch):
+    """S36.6."""
+    monkeypatch.setattr(
+        "durable_queue._core.engine.lifecycle.lifecycle.CLEANUP_GRACE", timedelta(seconds=0.01)
+    )
+    may_end = threading.Event()
+    async with new_track(20, queue={"storage_retry_delay": 0.001}) as track:
+        track.scenes[10] = lambda _: may_end.wait()
+        await track.queue.start()
+        await eventually(lambda: 10 in track.ran)
+        track.storage.around_write = refuse
+        await track.queue.stop(grace=0)
+        track.storage.around_write = None
+        try:
+            assert await track.queue.cancel(track.ids[5]) is False
+            assert await stored_statuses(track, 5, 10) == ["completed", "running"]
+        finally:
+            may_end.set()
 
 
 async def test_a_log_that_cannot_be_made_only_costs_speed(new_track, tmp_path):
