@@ -33,7 +33,7 @@ class RelayArea(ContractBase):
             assert log.read() == entries
 
     @pytest.mark.asyncio
-    async def test_a_first_entry_replaces_the_others(self, open_storage: OpenStorage) -> None:
+    async def test_the_first_entry_of_a_relay_replaces_the_others(self, open_storage: OpenStorage) -> None:
         """C23.2: nothing is left of a longer log whose entries had the same lengths, nor of a log that was cleared."""
         async with open_storage() as storage:
             log = await _log_of(storage)
@@ -47,16 +47,18 @@ class RelayArea(ContractBase):
             assert log.read() == [b"c1", b"c2"]
 
     @pytest.mark.asyncio
-    async def test_an_entry_is_kept_before_close(self, open_storage: OpenStorage) -> None:
+    async def test_an_entry_of_the_relay_is_kept_before_close(self, open_storage: OpenStorage) -> None:
         """C23.3: the next consumer finds an entry although nothing was closed."""
         async with open_storage() as storage:
             _write(await _log_of(storage), [b"first", b"second"])
             async with self._as_after_a_crash(open_storage) as successor:
                 assert successor.relay_log is not None
-                assert successor.relay_log.read() == [b"first", b"second"]
+                assert successor.relay_log.read() == [b"first", b"second"], (
+                    "append has to hand each entry to the operating system before it returns"
+                )
 
     @pytest.mark.asyncio
-    async def test_a_refused_entry_leaves_the_others(self, open_storage: OpenStorage) -> None:
+    async def test_a_refused_entry_of_the_relay_leaves_the_others(self, open_storage: OpenStorage) -> None:
         """C23.4: a long entry is either kept whole or refused."""
         long = b"x" * 5_000_000
         async with open_storage() as storage:

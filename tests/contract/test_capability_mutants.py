@@ -437,12 +437,14 @@ def _append_to_first(log, entry, *, is_first):
 fails("test_entries_of_the_relay_come_back")(
     _with_log("SplitsLines", read=lambda log: b"\n".join(FileRelayLog.read(log)).splitlines())
 )
-fails("test_a_first_entry_replaces_the_others")(_with_log("KeepsEarlierRelays", append=_append_to_first))
-fails("test_a_first_entry_replaces_the_others")(_with_log("NeverClears", clear=lambda log: None))
-fails("test_an_entry_is_kept_before_close")(
+fails("test_the_first_entry_of_a_relay_replaces_the_others")(
+    _with_log("KeepsEarlierRelays", append=_append_to_first)
+)
+fails("test_the_first_entry_of_a_relay_replaces_the_others")(_with_log("NeverClears", clear=lambda log: None))
+fails("test_an_entry_of_the_relay_is_kept_before_close")(
     _with_log("LogsInMemory", entries=[], append=_append_in_memory, read=lambda log: log.entries)
 )
-fails("test_a_refused_entry_leaves_the_others")(
+fails("test_a_refused_entry_of_the_relay_leaves_the_others")(
     _with_log(
         "HidesRefusal",
         append=lambda *arguments, **options: FileRelayLog.append(*arguments, **options) or True,

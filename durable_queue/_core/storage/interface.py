@@ -528,7 +528,9 @@ class QueueStorage(ABC):
         Raises:
             ValueError: `limit` is below 1.
         """
-        raise NotImplementedError(f"{type(self).__name__} does not override read_ahead; ask get_ready")
+        raise NotImplementedError(
+            f"{type(self).__name__} does not override read_ahead, which Capability.READ_AHEAD needs"
+        )
 
     async def read_past(
         self, now: datetime, limit: int, ids: AbstractSet[str], *, types: Collection[str] | None = None

@@ -281,6 +281,7 @@ async def test_what_was_stored_while_nothing_ran_is_found(set_scene, storage):
 async def test_the_default_of_read_ahead_names_the_alternative(storage):
     """S10.7."""
     with pytest.raises(
-        NotImplementedError, match="ThirteenMethodStorage does not override read_ahead; ask get_ready"
+        NotImplementedError,
+        match="ThirteenMethodStorage does not override read_ahead, which Capability",
     ):
         await ThirteenMethodStorage().read_ahead(FakeQueueClock().now(), 1)

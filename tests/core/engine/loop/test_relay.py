@@ -17,8 +17,10 @@ from durable_queue import (
     DurableQueue,
     FakeQueueClock,
     RateLimit,
+    RetryAfter,
     RetryPolicy,
     TaskCompleted,
+    TaskContext,
     TaskProgress,
     TaskStarted,
     TaskStatus,
@@ -486,6 +488,28 @@ async def test_a_rate_of_another_type_does_not_matter(new_track):
         await track.fill(20)
         await track.queue.drain()
         assert track.passes == before
+
+
+async def test_a_pause_keeps_only_its_own_type_out(new_track):
+    """S36.5."""
+
+    @task(retries=1)
+    def throttled(number: int) -> None:
+        if number == 0 and TaskContext.current().attempt == 1:
+            raise RetryAfter(0.001)
+
+    async with new_track(0) as track:
+        track.queue.register(throttled)
+        track.ids = [await track.queue.enqueue(throttled.bind(0))]
+        await track.finish()
+        await track.queue.wait_all(
+            await track.queue.enqueue_all([throttled.bind(one) for one in range(1, 20)])
+        )
+        assert track.passes == 0
+
+        await track.fill(20)
+        await track.queue.drain()
+        assert track.passes > 15
 
 
 async def test_a_hook_has_to_allow_the_relay(new_track):
