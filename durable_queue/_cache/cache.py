@@ -4,6 +4,7 @@ An attempt takes the turn of its call, and asks `Cache.look_up` before it calls 
 of a hit, or a `Miss`, from which `Cache.remember` makes the entry afterwards. `Cache.finish` ends the turn.
 """
 
+import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from weakref import WeakKeyDictionary
@@ -82,6 +83,7 @@ class Cache:
         self.hits = ReadyHits(self.lookups)
         self.is_used = False
         self._functions: WeakKeyDictionary[State, Function] = WeakKeyDictionary()
+        self._just_compared: set[State] = set()
         for task_type in list(self.lookups.registry.types.values()):
             self.note_type(task_type)
         self._handed_off: dict[str, tuple[AnyCall, Miss | None]] = {}
@@ -103,13 +105,26 @@ class Cache:
         call = self.hits.prefetched_for(task)
         if call is None or call.task_type is not task_type:
             call = self.lookups.functions.call_of(task, task_type, arguments, results)
-        if self.lookups.drop_outdated([call]):
+        if self._drop_if_outdated(call):
             call = self.lookups.functions.call_of(task, task_type, arguments, results)
         if (refusal := refusal_of(call)) is None:
             return call
         self.hits.take(task.id)
         task_type.notices.warn(refusal)
         return None
+
+    def _drop_if_outdated(self, call: CachedCall) -> bool:
+        """Do `Lookups.drop_outdated`, but only once for the items of a batched function that begin together."""
+        if call.state in self._just_compared:
+            return False
+        if self.lookups.drop_outdated([call.state]):
+            return True
+        if call.task_type.batched is not None:
+            # An attempt that is made from now on begins after this callback. So each task gets a comparison that is
+            # later than its claim.
+            asyncio.get_running_loop().call_soon(self._just_compared.clear)
+            self._just_compared.add(call.state)
+        return False
 
     async def look_up(self, call: CachedCall) -> Completed | Miss:
         """Return the outcome of a hit, or what `remember` needs.
@@ -142,6 +157,7 @@ class Cache:
         observation = Observation(function, [vars(miss.call.arguments) for miss in misses])
         for position, miss in enumerate(misses):
             miss.observation, miss.position = observation, position
+        drift.share_comparisons([miss.call for miss in misses])
         hook.begin(observation)
 
     async def _has_steps(self, task: StoredTask) -> bool:
@@ -199,7 +215,8 @@ class Cache:
         self.lookups.turns.give_back(call)
         if isinstance(call, IdentifiedCall):
             return
-        drift.end_call(call, has_returned=False)
+        if call.is_running:
+            drift.end_call(call, has_returned=False)
         self.hits.drop_entry(call.name)
 
     def note_forgotten(self, entry_names: Iterable[str]) -> None:

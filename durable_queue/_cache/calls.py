@@ -152,6 +152,8 @@ class CachedCall:
         stored_at: when that entry was last written; None without one.
         has_missed: whether it is known that none of them fits.
         error: why the one that fits cannot be read, once that has been tried.
+        is_running: whether it is between `drift.begin_call` and `drift.end_call`.
+        comparisons: what `drift.end_call` has found, also for the other items of its batch.
     """
 
     def __init__(
@@ -173,6 +175,8 @@ class CachedCall:
         self.stored_at: datetime | None = None
         self.has_missed = False
         self.error: str | None = None
+        self.is_running = False
+        self.comparisons: dict[tuple[State, bool], list[str]] = {}
 
     @property
     def is_refused(self) -> bool:

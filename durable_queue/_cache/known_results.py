@@ -2,7 +2,7 @@
 
 import functools
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import batched, pairwise
 
@@ -11,6 +11,7 @@ from durable_queue._cache.cache import Cache
 from durable_queue._cache.calls import CachedCall
 from durable_queue._cache.entries import Result
 from durable_queue._cache.lookups import Lookups, leading_results, may_have_files
+from durable_queue._cache.states import State
 from durable_queue._core.engine.simulation import stand_in_for
 from durable_queue._core.model.tasks import StoredTask
 
@@ -51,19 +52,21 @@ async def known_results(
     starts = {index for name, index in firsts.items() if not lookups.functions.has_taken(types[name])}
     known: dict[str, KnownResult] = {}
     size = 0
+    # Only a hit needs the settings compared, because the attempt of a miss does that itself.
+    is_outdated = functools.cache(lambda state: lookups.drop_outdated([state]))
     for start, end in pairwise(sorted({0, *starts, len(drafts)})):
         part = drafts[start:end]
         calls = _calls_with_turn(
             lookups, [task for task in part if task.id in candidates], part[0] if is_idle else None
         )
-        if lookups.drop_outdated(calls.values()):
-            calls = {}
         for some in batched(part, _READ_TOGETHER, strict=False):
             if by_value := [task for task in some if task.id in with_cache_by]:
                 known |= await lookups.by_value.known_results(by_value)
             # They are taken out of `calls`, because a call keeps all the results of its entry in memory.
             their_calls = {task.id: calls.pop(task.id) for task in some if task.id in calls}
-            is_idle = await _add_known_results(lookups, some, their_calls, known, is_idle=is_idle)
+            is_idle = await _add_known_results(
+                lookups, some, their_calls, known, is_outdated, is_idle=is_idle
+            )
             size += sum([known[task.id].size for task in some if task.id in known])
             if size > ENOUGH_TEXT:
                 return known
@@ -93,13 +96,14 @@ async def _add_known_results(
     drafts: Sequence[StoredTask],
     calls: dict[str, CachedCall],
     known: dict[str, KnownResult],
+    is_outdated: Callable[[State], bool],
     *,
     is_idle: bool,
 ) -> bool:
     """Add the hits among the calls of some drafts to `known`, and return whether all their work is done."""
     if calls:
         await lookups.read_entries(list(calls.values()))
-    likely = [call for call in calls.values() if not call.has_missed]
+    likely = [call for call in calls.values() if not (call.has_missed or is_outdated(call.state))]
     with_files = {call.task.id: call for call in likely if may_have_files(call)}
     results = await _latest_results(
         lookups, [call for call in likely if call.task.id not in with_files], has_files=False

@@ -63,9 +63,9 @@ class Lookups:
         self._faults = services.faults
         self._is_started = services.is_started
 
-    def drop_outdated(self, calls: Iterable[CachedCall]) -> bool:
-        """Have the globals of some calls' functions taken again if one has changed, and return whether any has."""
-        outdated = list(filter(changed_settings, {call.state for call in calls}))
+    def drop_outdated(self, states: Iterable[State]) -> bool:
+        """Have the globals of some states taken again if one has changed, and return whether any has."""
+        outdated = list(filter(changed_settings, set(states)))
         for state in outdated:
             self.functions.drop(state)
         return bool(outdated)

@@ -64,7 +64,7 @@ class ReadyHits:
             if call is None or not self.may_hit_by_call(task, call):
                 break
             calls.append(call)
-        if self._lookups.drop_outdated(calls):
+        if self._lookups.drop_outdated(call.state for call in calls):
             return []
         try:
             # The caller is a transaction, for which all other writes wait.

@@ -52,9 +52,11 @@ class Settings:
             self._running.add(call)
 
     def end_call(self, call: object, *, has_returned: bool) -> None:
-        """Note that a call is over; nothing happens if it has not begun."""
+        """Note that a call is over; nothing happens if it has not begun.
+
+        Ask for `differences` first, so that the changes which the call has made count as its own.
+        """
         if call in self._running:
-            self._compare()
             self._running.remove(call)
             self._has_returned |= has_returned
 
