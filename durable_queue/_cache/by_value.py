@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from durable_queue._cache.calls import BY_VALUE, IdentifiedCall, identify
 from durable_queue._cache.entries import Result, results_in, text_of
+from durable_queue._cache.outputs_ahead import OutputsAhead, TaskWithOutputs
 from durable_queue._cache.sentences import EARLIER_VERSIONS_COUNT, HAS_NEW_TASKS
 from durable_queue._core.engine.registry.registry import Registry
 from durable_queue._core.errors import DecryptionError, PayloadError, TaskNotFoundError
@@ -63,6 +64,7 @@ class ByValue:
     Args:
         storage: has the entries.
         registry: has the functions.
+        outputs: is told of the hits of attempts.
         with_retries: makes a read of the storage, and waits out its failures.
     """
 
@@ -70,14 +72,17 @@ class ByValue:
         self,
         storage: QueueStorage,
         registry: Registry,
+        outputs: OutputsAhead,
         with_retries: Callable[[str, Callable[[], Awaitable[Any]]], Awaitable[Any]],
     ) -> None:
         self._storage, self._registry, self._with_retries = storage, registry, with_retries
+        self._outputs = outputs
         self._missed: set[str] = set()
 
     async def look_up(self, call: IdentifiedCall) -> Completed | None:
         """Return the outcome of a hit, or None; raise what `outcome_of` raises."""
         entries = await self._with_retries("get_entries", lambda: self._entries([call]))
+        self._outputs.note(call.task, is_hit=bool(entries))
         return self._hit(call, entries[call.name]) if entries else None
 
     def outcome_of(self, task: StoredTask, result: Result) -> Completed:
@@ -118,13 +123,13 @@ class ByValue:
     def may_hit(self, task: StoredTask) -> bool:
         """Whether a ready task can be judged without an attempt, and has not just missed."""
         task_type = self._registry.types.get(task.type)
-        if task_type is None or task_type.cache_by is None or task_type.gates or task.takes_outputs:
+        if task_type is None or task_type.cache_by is None or task_type.gates:
             return False
         return task.id not in self._missed and self._registry.reason_to_park(task) is None
 
-    async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
+    async def leading_hits(self, tasks: Sequence[TaskWithOutputs]) -> list[Completed]:
         """Return the outcomes of the first tasks that are hits. An error is left to the attempt of its task."""
-        calls = {task.id: self._call_or_none(task) for task in takewhile(self.may_hit, tasks)}
+        calls = {task.id: self._call_or_none(task, results) for task, results in tasks}
         entries = await self._entries([call for call in calls.values() if call])
         outcomes = {}
         for task_id, call in calls.items():

@@ -137,7 +137,9 @@ class Cache:
         if self.hits.take(call.task.id) is not call:
             await self.lookups.with_retries("get_entries", partial(self.lookups.read_entries, [call]))
         [found] = await self.lookups.find([call]) if call.results else [None]
-        if found is not None and (outcome := self.lookups.outcome_of(call, found)):
+        outcome = None if found is None else self.lookups.outcome_of(call, found)
+        self.lookups.outputs.note(call.task, is_hit=outcome is not None)
+        if outcome is not None:
             return outcome
         if call.is_refused:
             raise PayloadError(sentences.values_cannot_be_compared(call.task.type, call.state.uncompared))

@@ -16,6 +16,7 @@ from durable_queue._cache.earlier_releases import for_state, upgraded, with_file
 from durable_queue._cache.entries import Result, results_in, text_of
 from durable_queue._cache.equal_calls import Turns
 from durable_queue._cache.files import restamped
+from durable_queue._cache.outputs_ahead import OutputsAhead
 from durable_queue._cache.reports import Reports
 from durable_queue._cache.states import Reason, State
 from durable_queue._core.engine.attempts.local import Services
@@ -55,7 +56,8 @@ class Lookups:
         self.clock = services.clock
         self.threads = services.threads
         self.turns = Turns()
-        self.by_value = ByValue(self.storage, self.registry, self.with_retries)
+        self.outputs = OutputsAhead()
+        self.by_value = ByValue(self.storage, self.registry, self.outputs, self.with_retries)
         self.functions = CachedFunctions()
         self.folders = folders.Folders()
         # The name of a file may be the user's data, which neither the log nor a queue with keys may show.

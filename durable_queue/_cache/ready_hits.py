@@ -13,10 +13,14 @@ from functools import cache
 from itertools import takewhile
 
 from durable_queue._cache.calls import CachedCall
-from durable_queue._cache.lookups import Lookups
+from durable_queue._cache.lookups import Lookups, may_have_files
+from durable_queue._cache.outputs_ahead import TaskWithOutputs
 from durable_queue._core.engine.simulation import open_simulations, simulation_of, stand_in_for
 from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.model.templates import Results
 from durable_queue._core.rules.outcomes import Completed
+from durable_queue._core.rules.transaction import Transaction
+from durable_queue._core.storage.ordering import ready_key
 
 SLOW_DISK = 1.0
 """The seconds that a transaction waits for the states of files. After a longer wait, each attempt looks for itself."""
@@ -33,19 +37,21 @@ class ReadyHits:
 
     def may_hit(self, task: StoredTask) -> bool:
         """Whether a ready task is worth a place in `leading_hits`: it can be judged alone, and has not missed."""
-        return self.may_hit_by_call(task, self.prefetched_for(task)) or self._lookups.by_value.may_hit(task)
+        return self._lookups.outputs.allows(task) and (
+            self.may_hit_by_call(task, self.prefetched_for(task)) or self._lookups.by_value.may_hit(task)
+        )
 
     def may_hit_by_call(self, task: StoredTask, call: CachedCall | None) -> bool:
         """Return what `may_hit` does for a function with `cache`, given the call if that has been read ahead."""
         task_type = self._lookups.registry.types.get(task.type)
-        if task_type is None or not task_type.cache or task_type.gates or task.takes_outputs:
+        if task_type is None or not task_type.cache or task_type.gates:
             return False
         if task_type.cache_by is not None:
             return False
         has_missed = call is not None and (call.has_missed or self._lookups.turns.is_taken(call))
         return not (has_missed or self._is_disk_slow) and self._lookups.registry.reason_to_park(task) is None
 
-    async def leading_hits(self, tasks: Sequence[StoredTask]) -> list[Completed]:
+    async def leading_hits(self, tx: Transaction, tasks: Sequence[StoredTask]) -> list[Completed]:
         """Return the outcomes of the first tasks that are hits, given the ready tasks in order.
 
         A hit behind any other task has to wait for its turn, because that task may write one of its files.
@@ -54,16 +60,50 @@ class ReadyHits:
             tasks := self._before_stand_ins(tasks)
         ):
             return []
-        if self._lookups.by_value.may_hit(tasks[0]):
-            return await self._lookups.by_value.leading_hits(tasks)
-        if self.prefetched_for(tasks[0]) is None:
-            await self._prefetch(tasks)
-        calls, working_directory = [], cache(os.getcwd)
+        by_value, outputs = self._lookups.by_value, self._lookups.outputs
+        if by_value.may_hit(tasks[0]):
+            asked = await outputs.read(tx, takewhile(by_value.may_hit, tasks))
+            hits = await by_value.leading_hits(asked)
+        else:
+            asked = await outputs.read(tx, await self._likely_hits(tasks))
+            hits = await self._hits_among(await _before_released(tx, await self._calls_of(asked)))
+        for index, (task, _) in enumerate(asked):
+            outputs.note(task, is_hit=index < len(hits))
+        return hits
+
+    async def _likely_hits(self, tasks: Sequence[StoredTask]) -> list[StoredTask]:
+        """Return the first tasks that may hit. Those without outputs have their entries read ahead."""
+        likely, working_directory, may_read = [], cache(os.getcwd), True
         for task in tasks:
-            call = self.prefetched_for(task, working_directory)
-            if call is None or not self.may_hit_by_call(task, call):
+            if not self.may_hit_by_call(task, None):
+                break
+            if not task.takes_outputs:
+                if may_read and self.prefetched_for(task) is None:
+                    await self._prefetch(tasks)
+                call, may_read = self.prefetched_for(task, working_directory), False
+                if call is None or not self.may_hit_by_call(task, call):
+                    break
+            likely.append(task)
+        return likely
+
+    async def _calls_of(self, tasks: Sequence[TaskWithOutputs]) -> list[CachedCall]:
+        """Return the calls of the first tasks that may hit, each with the results of its entry."""
+        calls, working_directory = [], cache(os.getcwd)
+        for task, results in tasks:
+            call = (
+                self.prefetched_for(task, working_directory)
+                if results is None
+                else self._new_call(task, results, tasks[0][0], working_directory)
+            )
+            if call is None:
                 break
             calls.append(call)
+        if with_outputs := [call for call in calls if call.outputs is not None]:
+            await self._lookups.read_entries(with_outputs)
+        return list(takewhile(lambda call: self.may_hit_by_call(call.task, call), calls))
+
+    async def _hits_among(self, calls: Sequence[CachedCall]) -> list[Completed]:
+        """Return the outcomes of the first calls that are hits."""
         if self._lookups.drop_outdated(call.state for call in calls):
             return []
         try:
@@ -96,22 +136,33 @@ class ReadyHits:
         # The directory is read once, because each system call releases the GIL. `prefetched_for` notices a change.
         calls, working_directory = {}, cache(os.getcwd)
         for task in tasks:
-            if not self.may_hit_by_call(task, self.prefetched_for(task)):
+            if task.takes_outputs or not self.may_hit_by_call(task, self.prefetched_for(task)):
                 continue
-            task_type = self._lookups.registry.types[task.type]
-            if task.type != tasks[0].type and not self._lookups.functions.has_taken(task_type):
-                # A task before it may yet set one of its globals.
-                continue
-            # The attempt of such a task fails it, with the reason.
-            with suppress(Exception):
-                arguments = task_type.decode(task)
-                calls[task.id] = self._lookups.functions.call_of(
-                    task, task_type, arguments, None, working_directory
-                )
+            if call := self._new_call(task, None, tasks[0], working_directory):
+                calls[task.id] = call
         await self._lookups.read_entries(list(calls.values()))
         self._prefetched, self._prefetched_ids_by_name = calls, {}
         for task_id, call in calls.items():
             self._prefetched_ids_by_name.setdefault(call.name, []).append(task_id)
+
+    def _new_call(
+        self,
+        task: StoredTask,
+        results: Results | None,
+        first: StoredTask,
+        working_directory: Callable[[], str],
+    ) -> CachedCall | None:
+        """Return the call of a task, given the task that is next in turn; None if the call cannot be made out yet."""
+        task_type, functions = self._lookups.registry.types[task.type], self._lookups.functions
+        if task.type != first.type and not functions.has_taken(task_type):
+            # A task before it may yet set one of its globals.
+            return None
+        # The attempt of such a task fails it, with the reason.
+        with suppress(Exception):
+            return functions.call_of(
+                task, task_type, task_type.decode(task, results), results, working_directory
+            )
+        return None
 
     def prefetched_for(
         self, task: StoredTask, working_directory: Callable[[], str] = os.getcwd
@@ -136,6 +187,21 @@ class ReadyHits:
         """Forget what has been read ahead from an entry, because the entry has changed."""
         for task_id in self._prefetched_ids_by_name.pop(name, ()):
             self._prefetched.pop(task_id, None)
+
+
+async def _before_released(tx: Transaction, calls: list[CachedCall]) -> list[CachedCall]:
+    """Return the calls up to the first one with files that would pass a task which an earlier call makes ready."""
+    if all(call.outputs is None for call in calls) or not any(map(may_have_files, calls[1:])):
+        return calls
+    released = await tx.decided_dependents([call.task.id for call in calls[:-1]])
+    # A parent completes in the same write, and may then make any task ready.
+    first = min((() if task.children else ready_key(task) for task in released), default=None)
+    if first is None:
+        return calls
+    return [
+        calls[0],
+        *takewhile(lambda call: ready_key(call.task) < first or not may_have_files(call), calls[1:]),
+    ]
 
 
 def _payload_of(task: StoredTask) -> object:
