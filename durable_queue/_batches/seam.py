@@ -28,7 +28,8 @@ class EngineMerging(Merging):
         self, pool: Pool, ready: ReadyCache, *, with_key: Callable[[StoredTask], StoredTask], has_lanes: bool
     ) -> PoolSearch:
         """Return a search for a pool that asks for one."""
-        return PoolSearch(pool, ready, with_key=with_key, has_lanes=has_lanes)
+        hits = self._services.cache.hits if pool.key.task_type.cache else None
+        return PoolSearch(pool, ready, hits, with_key=with_key, has_lanes=has_lanes)
 
     def begin_attempt(
         self, task: StoredTask, task_type: TaskType | None, owner: Owner

@@ -10,6 +10,7 @@ from collections.abc import Set as AbstractSet
 from durable_queue._batches.keys import CallKey
 from durable_queue._batches.pools import Pool
 from durable_queue._core.model.tasks import StoredTask
+from durable_queue._core.rules.claims import Hits
 from durable_queue._core.rules.ready_cache import ReadyCache
 from durable_queue._core.rules.transaction import Transaction
 from durable_queue._core.storage.ordering import is_eligible, ready_key
@@ -21,6 +22,7 @@ class PoolSearch:
     Args:
         pool: the pool that asks.
         ready: the head of the ready order.
+        hits: reads the entries of the tasks that are found; None if their function is not cached.
         with_key: returns a record with its key of `limit_by`.
         has_lanes: whether the storage finds the tasks of this function by that key.
 
@@ -31,10 +33,17 @@ class PoolSearch:
     has_closed_types = True
 
     def __init__(
-        self, pool: Pool, ready: ReadyCache, *, with_key: Callable[[StoredTask], StoredTask], has_lanes: bool
+        self,
+        pool: Pool,
+        ready: ReadyCache,
+        hits: Hits | None,
+        *,
+        with_key: Callable[[StoredTask], StoredTask],
+        has_lanes: bool,
     ) -> None:
         self.wanted = pool.room
         self._pool, self._ready, self._with_key = pool, ready, with_key
+        self._hits = hits
         self._key, self._type = pool.key, pool.task.type
         self._lane = pool.key.limit_key if has_lanes else None
         self._passed: dict[str, CallKey] = {}
@@ -89,6 +98,8 @@ class PoolSearch:
 
     async def finish(self, tx: Transaction, found: Sequence[StoredTask]) -> None:
         """Tell the pool what the search has claimed, and what it has left."""
+        if found and self._hits is not None:
+            await self._hits.read_ahead(found)
         pool, is_full, has_searched = self._pool, len(found) == self.wanted, self._partners is None
         # An adapter that cannot read ahead may name only one task at a time.
         may_find_more = is_full or (bool(found) and not tx.storage.can_read_ahead)

@@ -132,15 +132,25 @@ class ReadyHits:
             )
         )
 
+    async def read_ahead(self, tasks: Sequence[StoredTask]) -> None:
+        """Read the entries of the tasks that have been claimed for a call of a batched function."""
+        # A function with a stand-in has never been taken.
+        if self._lookups.functions.has_taken(self._lookups.registry.types[tasks[0].type]):
+            await self._prefetch(tasks)
+
     async def _prefetch(self, tasks: Sequence[StoredTask]) -> None:
+        """Read the entries that some tasks lack. If there are any, forget those of all other tasks."""
         # The directory is read once, because each system call releases the GIL. `prefetched_for` notices a change.
         calls, working_directory = {}, cache(os.getcwd)
         for task in tasks:
-            if task.takes_outputs or not self.may_hit_by_call(task, self.prefetched_for(task)):
+            if task.takes_outputs or self.prefetched_for(task) or not self.may_hit_by_call(task, None):
                 continue
             if call := self._new_call(task, None, tasks[0], working_directory):
                 calls[task.id] = call
+        if not calls:
+            return
         await self._lookups.read_entries(list(calls.values()))
+        calls = {task.id: call for task in tasks if (call := calls.get(task.id) or self.prefetched_for(task))}
         self._prefetched, self._prefetched_ids_by_name = calls, {}
         for task_id, call in calls.items():
             self._prefetched_ids_by_name.setdefault(call.name, []).append(task_id)

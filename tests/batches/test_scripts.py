@@ -208,3 +208,19 @@ def test_items_from_another_connection_share_calls(tmp_path, calls):
             ids = [SqliteEnqueuer(db, queue).enqueue(function.bind("x" * size)) for size in range(15)]
         assert [queue.result(one) for one in ids] == [*range(15)]
     assert [*map(len, calls())] == [10, 5]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("size", [100, 300])
+def test_the_items_of_a_call_share_the_read_of_their_entries(monkeypatch, calls, size):
+    """S35.10: the search for hits reads 128 entries, which is no whole number of calls."""
+    reads, get_entries = [], MemoryQueueStorage.get_entries
+    monkeypatch.setattr(
+        MemoryQueueStorage,
+        "get_entries",
+        lambda storage, names: reads.append(names) or get_entries(storage, names),
+    )
+
+    embed_all([str(number) for number in range(600)], MemoryQueueStorage(), size=size, cache=True)
+
+    assert len(reads) <= 3 * len(calls())
