@@ -21,7 +21,7 @@ class EngineCache(Cache):
     def begin_known_miss(self, task: StoredTask) -> CachedAttempt | None:
         """Return the cache's part in an attempt that has missed, if the look-up is certain to need no wait."""
         call, lookups = self.hits.prefetched_for(task), self.lookups
-        if call is None or not _is_certain_miss(call, lookups) or lookups.drop_outdated([call]):
+        if call is None or not _is_certain_miss(call, lookups) or lookups.drop_outdated([call.state]):
             return None
         attempt = self.begin_attempt(lambda: True)
         run_sync(attempt.look_up_call(task, call, on_wait=lambda: None))
