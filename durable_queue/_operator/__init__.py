@@ -6,6 +6,7 @@
 - `rescheduling` tries out another time or priority, and starts work ahead of its time.
 - `overview` sums up a whole queue, and `timeline` says when each task of a tree waited and ran.
 - `needs` finds the failures that are not worth a retry.
+- `unstored` says what a killed program has left only in its relay log.
 - `reading` and `trees` read records for those reports, with a limit on the number of reads.
 - `states`, `display` and `explained` have the words that the command and the dashboard share.
 

@@ -14,6 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 lazy import mmap
+lazy import shutil
 lazy import zlib
 
 from durable_queue.storage import RelayLog
@@ -24,6 +25,9 @@ SUFFIX: Final = "-relay"
 
 SIZE: Final = 512 * 1024
 """The size of the file in bytes. A result that does not fit any more is stored by the next commit."""
+
+_LEAST_FREE: Final = 32 * SIZE
+"""With fewer free bytes on the disk, they are left to the database."""
 
 _HEADER: Final = struct.Struct("<II")
 
@@ -43,8 +47,10 @@ class FileRelayLog(RelayLog):
     def append(self, entry: bytes, *, is_first: bool) -> bool:
         if is_first:
             self._end = self._checksum = 0
-            with suppress(OSError):
+            try:
                 self._ensure_file()
+            except OSError:
+                self.clear()
         start = self._end
         end = start + _HEADER.size + len(entry)
         if self._memory is None or end > SIZE:
@@ -60,6 +66,8 @@ class FileRelayLog(RelayLog):
                 return
         self.clear()
         database = Path(self._database)
+        if shutil.disk_usage(database.parent).free < _LEAST_FREE:
+            return
         mode = stat.S_IMODE(database.stat().st_mode) & 0o666 | 0o600
         with os.fdopen(open_new_file(Path(self._path), mode, like=database), "r+b") as file:
             # With a sparse file, a full disk would kill the process when it writes to the memory.

@@ -6,6 +6,8 @@ import stat
 import subprocess
 import sys
 from contextlib import closing
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -20,8 +22,9 @@ pytestmark = pytest.mark.medium
 PROGRAM = """
 import os, sys
 from datetime import timedelta
-from durable_queue import BlockingQueue, run, task
+from durable_queue import BlockingQueue, plan, run, task
 from durable_queue._core.engine.loop import joining, relay
+from durable_queue.errors import QueueClosedError
 
 relay.WINDOW, joining._QUICK = 3600, timedelta(hours=1)
 way, fatal = sys.argv[1:]
@@ -30,15 +33,22 @@ calls = os.open("calls", os.O_WRONLY | os.O_APPEND | os.O_CREAT)
 @task(type="send", cache=way == "run" and "arguments")
 def send(number: int) -> dict[str, str]:
     os.write(calls, b"%d " % number)
+    if str(number) == fatal and way == "exit":
+        sys.exit(9)
     if str(number) == fatal:
         os._exit(9)
     return {"text": f"r\\xe9sultat {number}"}
 
-if way == "run":
+if way == "run" and fatal == "plan":
+    print(plan([send.bind(one) for one in range(40)], "queue.db")["send"].to_run)
+elif way == "run":
     assert run([send.bind(one) for one in range(40)], "queue.db")[7] == {"text": "r\\xe9sultat 7"}
 else:
     with BlockingQueue("queue.db", tasks=[send]) as queue:
-        queue.drain()
+        try:
+            queue.drain()
+        except QueueClosedError as error:
+            raise error.__cause__
 """
 
 
@@ -60,10 +70,15 @@ def ids(tmp_path):
 def work(folder, fatal=None, way="queue"):
     """Run the program, and return all calls so far."""
     (folder / "program.py").write_text(PROGRAM, "utf-8")
-    command = [sys.executable, "program.py", way, str(fatal)]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
+    done = python(folder, "program.py", way, str(fatal))
     assert done.returncode == (0 if fatal is None else 9), done.stderr
     return list(map(int, (folder / "calls").read_text("utf-8").split()))
+
+
+def python(folder, *arguments):
+    return subprocess.run(
+        [sys.executable, *arguments], cwd=folder, capture_output=True, text=True, check=False
+    )
 
 
 def statuses(folder, ids):
@@ -88,6 +103,7 @@ def test_cached_calls_keep_their_entries(tmp_path):
     """S36.6, S36.1."""
     work(tmp_path, fatal=20, way="run")
     assert len(FileRelayLog(str(tmp_path / "queue.db")).read()) > 10
+    assert python(tmp_path, "program.py", "run", "plan").stdout == "20\n"
 
     assert work(tmp_path, way="run") == [*range(21), *range(20, 40)]
     assert len(work(tmp_path, way="run")) == 41
@@ -110,6 +126,23 @@ def test_a_call_without_a_consumer_sees_what_has_run(tmp_path, ids):
 
     assert statuses(tmp_path, ids[19:23]) == ["completed", "running", "cancelled", "pending"]
     assert work(tmp_path) == [*range(21), 20, *range(22, 40)]
+
+
+def test_a_reading_command_names_the_task_that_was_running(tmp_path, ids):
+    """S36.6."""
+    work(tmp_path, fatal=20)
+    note = python(tmp_path, "-m", "durable_queue", "list", "queue.db").stderr
+
+    assert "has completed 19 more tasks than the records say" in note
+    assert note.endswith(f"It was running {ids[20][-8:]}\n")
+    assert python(tmp_path, "-m", "durable_queue", "hold", "queue.db", ids[30]).stderr == ""
+
+
+def test_an_exit_in_a_task_stores_those_before_it(tmp_path, ids):
+    """S36.3."""
+    work(tmp_path, fatal=20, way="exit")
+
+    assert statuses(tmp_path, ids[19:22]) == ["completed", "running", "pending"]
 
 
 def test_a_queue_with_keys_encrypts_what_it_finds(tmp_path, ids):
@@ -165,6 +198,18 @@ def test_a_log_ends_before_a_damaged_entry(tmp_path):
     ):
         path.write_bytes(damaged)
         assert log.read() == [b"one", b"two"][:left]
+
+
+def test_the_log_leaves_a_full_disk_to_the_database(tmp_path, ids, monkeypatch):
+    """S36.7."""
+    log = SqliteQueueStorage(tmp_path / "queue.db").relay_log
+    with monkeypatch.context() as patch:
+        patch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=1_000_000))
+        assert not log.append(b"entry", is_first=True)
+    with mock.patch("mmap.mmap", side_effect=OSError):
+        assert not log.append(b"entry", is_first=True)
+
+    assert not (tmp_path / "queue.db-relay").exists()
 
 
 @needs_posix
