@@ -32,7 +32,7 @@ from durable_queue._core.engine.registry.task_type import TaskType
 from durable_queue.encryption import Keys, new_key
 from durable_queue.errors import StorageError
 from tests.core.engine.loop.relay_support import Watched, kind, long_window, new_track  # noqa: F401
-from tests.helpers.waiting import eventually
+from tests.helpers.waiting import eventually, until
 
 AT_ONCE = RetryPolicy.fixed(max_attempts=2, delay=timedelta(0))
 
@@ -335,11 +335,11 @@ async def test_another_connection_is_heard(new_track, tmp_path):
 
 
 async def test_a_task_that_becomes_due_keeps_its_place(new_track):
-    """S36.4."""
+    """S36.4: also if no timer could fire, because a coroutine has blocked the event loop."""
     async with new_track(20) as track:
         due = await track.queue.enqueue(track.work.bind(-1), priority=1, delay=0.5)
         when = (await track.queue.get_task(due)).next_attempt_at
-        track.scenes[10] = lambda context: eventually(lambda: context.now() > when + timedelta(seconds=0.01))
+        track.scenes[10] = lambda context: until(lambda: context.now() > when + timedelta(seconds=0.01))
         await track.finish()
 
         assert track.ran.index(-1) <= 11
@@ -464,7 +464,7 @@ async def test_a_task_with_a_limit_ends_the_relay_of_others(new_track):
         expired = await track.queue.enqueue(track.work.bind(-1), expires_in=0.2)
         await track.fill(20)
         limit = (await track.queue.get_task(expired)).expires_at
-        track.scenes[19] = lambda context: eventually(lambda: context.now() > limit)
+        track.scenes[19] = lambda context: until(lambda: context.now() > limit)
         await track.finish()
 
         assert track.ran == [*range(20), *range(20)]
