@@ -9,6 +9,7 @@ from tests.generated.model.changes import story_of_changes, story_of_one_key, st
 from tests.generated.model.databases import postgres_schema, sqlite_file
 from tests.generated.model.limits import story_of_limits
 from tests.generated.model.pauses import story_of_pauses
+from tests.generated.model.relays import story_of_relays
 from tests.generated.model.repeats import story_of_repeats
 from tests.generated.model.stories import story
 from tests.generated.model.times import story_of_late_retries, story_of_rates, story_of_schedules
@@ -32,6 +33,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0, help="other walks for another one")
     parser.add_argument("--no-shrink", action="store_true", help="end at the first walk that goes wrong")
     parser.add_argument("--postgres", action="store_true", help="with PostgreSQL in place of SQLite")
+    parser.add_argument("--relay", action="store_true", help="with two more sides, whose relay is forced on")
     options = parser.parse_args()
     # Storages fail on purpose all the time.
     logging.disable(logging.CRITICAL)
@@ -42,20 +44,26 @@ def main() -> None:
 
             database = partial(postgres_schema, stack.enter_context(Server()))
         numbers = range(options.seed, options.seed + options.stories)
+        relays = [] if options.relay else None
         for keys, kinds in STORIES.items():
-            for draw in kinds:
-                tell_stories(numbers, database, draw, keys=keys)
+            for draw in (story_of_relays, *kinds) if options.relay else kinds:
+                tell_stories(numbers, database, draw, keys=keys, relays=relays)
+        passes = sum(len(one.passes) for one in relays or ())
         if options.walks:
-            go(
+            passes += go(
                 walks=options.walks,
                 steps=options.steps,
                 number=options.seed,
                 shrink=not options.no_shrink,
                 database=database,
+                relay=options.relay,
             )
+    if options.relay and not passes:
+        raise SystemExit("no relay has passed a slot on")
     print(
         f"{options.walks} walks of up to {options.steps} steps on three storages each, "
         f"and {options.stories} stories of each kind: all as the clauses say"
+        + (f"; relays have passed {passes} slots on" if options.relay else "")
     )
 
 
