@@ -205,6 +205,9 @@ class Leg(Attempt):
         return super()._run()
 
     async def _value_of_job(self) -> Any:
+        # The first leg has awaited the job already, and a future that raises again drops the traceback.
+        if self._job.done() and (error := self._job.exception()) is not None:
+            raise error
         value = (await self._job).value
         self.is_in_thread = False
         # If the function has returned a coroutine, the cache has to go on seeing what that reads.
