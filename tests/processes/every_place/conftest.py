@@ -2,27 +2,44 @@
 
 from contextlib import ExitStack
 from datetime import timedelta
-from functools import cache
+from functools import cache, partial
 
 import pytest
 
 from durable_queue import BlockingQueue, ManualGate, RunState
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.dask.servers import Cluster
+from tests.helpers.relay import forced_relay
 from tests.helpers.waiting import until
+from tests.processes.every_place import relaying
 from tests.processes.every_place.cases import Case, as_coroutine, as_function
 from tests.processes.every_place.stopping import run_case, run_case_async
 
 LONG = timedelta(seconds=90)
 PLACES = ("coroutine", "thread", "process", "dask")
+IN_RELAY = {"coroutine": "coroutine in a relay", "thread": "thread in a relay"}
+"""A test of one of these two places also runs there between two quick tasks, with the relay forced on."""
+
+_MARKS = {"dask": pytest.mark.integration} | dict.fromkeys(IN_RELAY.values(), pytest.mark.medium)
 
 
-def _parameters(names):
-    return [pytest.param(name, marks=[pytest.mark.integration] if name == "dask" else []) for name in names]
+def _parameters(names, *, relay=True):
+    names = [*names, *(IN_RELAY[name] for name in names if relay and name in IN_RELAY)]
+    return [pytest.param(name, marks=_MARKS.get(name, ())) for name in names]
 
 
-def only_in(*names):
-    return pytest.mark.parametrize("place", _parameters(names), indirect=True)
+def only_in(*names, relay=True):
+    return pytest.mark.parametrize("place", _parameters(names, relay=relay), indirect=True)
+
+
+def pytest_collection_modifyitems(items):
+    """Leave out the places in a relay for a module with ``KEEPS_RELAY_OFF``. They would only repeat the usual ones."""
+
+    def is_pointless(item):
+        place = item.callspec.params.get("place") if hasattr(item, "callspec") else None
+        return place in IN_RELAY.values() and getattr(item.module, "KEEPS_RELAY_OFF", False)
+
+    items[:] = [item for item in items if not is_pointless(item)]
 
 
 class Place:
@@ -37,7 +54,7 @@ class Place:
             self.run_in = DaskRunner(self.cluster.address)
         storage = SqliteQueueStorage(self.file, synchronous="NORMAL")
         self.queue = stack.enter_context(
-            BlockingQueue(storage, max_concurrent_tasks=2, stop_grace=timedelta(0), **options)
+            BlockingQueue(storage, max_concurrent_tasks=relaying.SLOTS, stop_grace=timedelta(0), **options)
         )
         self.gate = ManualGate()
         self.queue.add_gate("shop", self.gate)
@@ -75,6 +92,18 @@ class Place:
         return self.begun(self.enqueue(case, *arguments, **options))
 
 
+class PlaceInRelay(Place):
+    """Has the relay forced on, and puts each task between two quick ones. `relays` says what has come of that."""
+
+    def __init__(self, name, folder, stack, **options):
+        self.relays = stack.enter_context(forced_relay())
+        # By default a class task may not run again after a crash, and so joins no relay.
+        super().__init__(name.split()[0], folder, stack, **{"rerun_interrupted": True} | options)
+        neighbour = relaying.quick_async if self.name == "coroutine" else relaying.quick
+        self.queue.register(neighbour)
+        self.queue.enqueue = partial(relaying.enqueue_between, self.queue, self.queue.enqueue, neighbour)
+
+
 @pytest.fixture(scope="module")
 def place_named(request, tmp_path_factory):
     options = getattr(request.module, "QUEUE_OPTIONS", {})
@@ -83,10 +112,16 @@ def place_named(request, tmp_path_factory):
 
 
 @pytest.fixture(params=_parameters(PLACES))
-def place(request, place_named):
-    place = place_named(request.param)
-    place.register()
-    yield place
-    place.queue.cancel_group("test")
-    if place.queue.run_state is RunState.IDLE:
-        place.queue.start()
+def place(request, place_named, tmp_path_factory):
+    with ExitStack() as stack:
+        if request.param in IN_RELAY.values():
+            # A new queue, because one marker or one `RetryAfter` of an earlier test would keep the relay off.
+            options = getattr(request.module, "QUEUE_OPTIONS", {})
+            place = PlaceInRelay(request.param, tmp_path_factory.mktemp("relay"), stack, **options)
+        else:
+            place = place_named(request.param)
+        place.register()
+        yield place
+        place.queue.cancel_group("test")
+        if place.queue.run_state is RunState.IDLE:
+            place.queue.start()

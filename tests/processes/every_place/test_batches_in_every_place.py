@@ -15,7 +15,7 @@ async def describe_async(numbers: list[int]) -> list[tuple[int, int, str] | Valu
     return describe(numbers)
 
 
-@only_in("coroutine", "thread")
+@only_in("coroutine", "thread", relay=False)
 def test_each_task_gets_the_result_of_its_item(place):
     """S35.1, S35.4, S35.11."""
     function = task(batched(3)(describe_async if place.name == "coroutine" else describe))

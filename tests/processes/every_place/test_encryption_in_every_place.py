@@ -13,6 +13,7 @@ from tests.processes.every_place.functions import as_coroutine
 from tests.sqlite.support import execute
 
 QUEUE_OPTIONS = {"encryption": both}
+KEEPS_RELAY_OFF = True
 
 
 def test_a_handler_reads_the_results_of_its_dependencies(place):

@@ -9,7 +9,7 @@ from durable_queue import DeadReason, RateLimit, ReasonKind, TaskCompleted, Task
 from tests.core.engine.common import CANCEL, FAIL, HOUR, NOW, RUN, assert_task, tries
 from tests.helpers.waiting import until
 from tests.processes.every_place import cases
-from tests.processes.every_place.conftest import LONG, only_in
+from tests.processes.every_place.conftest import LONG, PLACES, only_in
 
 plain = only_in("thread", "process", "dask")
 elsewhere = only_in("process", "dask")
@@ -88,6 +88,7 @@ def test_retry_after_pauses_the_calls_of_its_key(place):
     assert record.next_attempt_at - record.last_failure.failed_at == timedelta(days=365)
 
 
+@only_in(*PLACES, relay=False)
 def test_a_task_that_is_throttled_again_keeps_its_retries_for_thirty_refusals(place):
     """S14.18: no other test has this key, so the count does not concern them."""
     place.register(limit_by=lambda case: "always throttled", retries=1)

@@ -12,6 +12,7 @@ from tests.helpers.waiting import until
 from tests.processes.every_place import cases, functions, middleware
 from tests.processes.every_place.conftest import LONG, only_in
 
+KEEPS_RELAY_OFF = True
 QUEUE_OPTIONS = {
     "middleware": [middleware.outer, middleware.inner],
     "capture": lambda: {"tenant": cases.tenant.get() or "nobody"},

@@ -21,6 +21,8 @@ from sentry_sdk.envelope import Envelope  # noqa: E402
 from tests.processes.every_place import reporting  # noqa: E402
 from tests.telemetry.recording import Recording  # noqa: E402
 
+KEEPS_RELAY_OFF = True
+
 
 @pytest.fixture(scope="module")
 def place_named(tmp_path_factory):

@@ -7,6 +7,7 @@ from tests.processes.every_place import cases
 from tests.processes.every_place.conftest import only_in
 
 QUEUE_OPTIONS = {"rerun_interrupted": False}
+KEEPS_RELAY_OFF = True
 
 both_forms = pytest.mark.parametrize("form", ["function", "class"])
 

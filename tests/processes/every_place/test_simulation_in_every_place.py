@@ -6,7 +6,7 @@ from durable_queue.testing import simulate
 from tests.processes.every_place.conftest import only_in
 from tests.testing.simulation.shop import HOUR, flaky, make_queue
 
-pytestmark = [only_in("thread", "process", "dask"), pytest.mark.parametrize("seed", [None, 1])]
+pytestmark = [only_in("thread", "process", "dask", relay=False), pytest.mark.parametrize("seed", [None, 1])]
 
 
 def test_retries_skip_their_pauses(place, seed):
