@@ -91,7 +91,7 @@ docs: $(DOCS_READY) ## Build the documentation site; a warning, a broken link or
 build: $(DEV_READY) ## Build the wheel and the source archive
 	$(BIN)/python -m build --outdir $(DIST)
 
-# Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, tree, script, command, model, calls, cache, trees, simulate, multi-process, postgres, pool, programs, rotation and worker.
+# Some of it: `make torture ONLY="writes model"`, of writes, recoveries, random, tree, relay, script, command, model, calls, cache, trees, simulate, multi-process, postgres, pool, programs, rotation and worker.
 # The same draws again: `make torture SEED=1234`.
 # Only the stages calls, trees and postgres need psycopg and a server. The stage programs needs ffmpeg.
 torture: $(if $(filter calls trees postgres programs,$(or $(ONLY),postgres)),$(DEV_READY) system-packages,$(TEST_READY)) ## Kill processes at every write and look for what was lost (over an hour)

@@ -54,7 +54,8 @@ class Stage:
         writes = max((count for report in self._reports for count in report.writes), default=0)
         self.tell(
             f"{len(self._reports)} rounds, {deaths} processes killed, {failures} rounds with a loss; "
-            f"{self.left_requests} requests left open; the longest process made {writes} writes",
+            f"{self.left_requests} requests left open; the longest process made {writes} writes; "
+            f"relays have passed {self.passes} slots on",
             began,
         )
         return not failures
@@ -63,6 +64,11 @@ class Stage:
     def left_requests(self) -> int:
         """How many of the killed processes have left an open request."""
         return sum(report.left_requests for report in self._reports)
+
+    @property
+    def passes(self) -> int:
+        """How many slots the forced relays have passed on."""
+        return sum(report.passes for report in self._reports)
 
     def command(self, *command: str) -> bool:
         """Run a program that is a stage of its own; return whether it has succeeded."""
@@ -101,7 +107,7 @@ def every_write(stage: Stage) -> bool:
             yield from (Round((Kill(write, moment),), scenario=scenario) for moment in Moment)
 
     has_passed = stage.play(chain.from_iterable(map(rounds, SCENARIOS)))
-    return has_passed and stage.left_requests > 0
+    return has_passed and stage.left_requests > 0 and stage.passes > 0
 
 
 def every_recovery(stage: Stage) -> bool:
@@ -144,6 +150,8 @@ def model_walks(stage: Stage) -> bool:
     """Compare whole queues with the model in long random walks, and check other walks by the law of `in_order`."""
     python, options = (sys.executable, "-m"), ("--no-shrink", "--seed", str(stage.seed))
     has_passed = stage.command(*python, "tests.generated.model", *options)
+    fewer = ("--walks", "80", "--stories", "40")
+    has_passed &= stage.command(*python, "tests.generated.model", "--relay", *fewer, *options)
     has_passed = stage.command(*python, "tests.generated.model.order", *options) and has_passed
     return stage.command(*python, "tests.generated.batches", "--seed", str(stage.seed)) and has_passed
 
@@ -194,6 +202,11 @@ def trees(stage: Stage) -> bool:
     return stage.command(sys.executable, "-m", "tests.stress.torture.tree_sweep")
 
 
+def relays(stage: Stage) -> bool:
+    """Kill programs of quick tasks at each write of the side file and at each commit, and lose what is not synced."""
+    return stage.command(sys.executable, "-m", "tests.stress.torture.relay_sweep")
+
+
 def scripts(stage: Stage) -> bool:
     """Kill scripts at each write: with cached functions, a list, batches, `run_each`, payments, mails and edits."""
     python = sys.executable, "-m"
@@ -228,6 +241,7 @@ STAGES: dict[str, Callable[[Stage], bool]] = {
     "recoveries": every_recovery,
     "random": random_scenarios,
     "tree": trees,
+    "relay": relays,
     "script": scripts,
     "command": jobs_of_the_command,
     "model": model_walks,

@@ -1,15 +1,17 @@
 """The file of a queue as a process has left it, seen through eyes that do not change it."""
 
+import asyncio
 import json
 import shutil
 import sqlite3
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import attrs
 
-from durable_queue import CorruptRecordError, StoredTask
+from durable_queue import CorruptRecordError, DurableQueue, QueueClock, StoredTask, TaskNotFoundError
+from durable_queue_sqlite import SqliteQueueStorage
 from durable_queue_sqlite._sql import queries, row_format
 from durable_queue_sqlite._sql.schema import MIGRATIONS
 
@@ -29,17 +31,21 @@ class Look:
     open_requests: int = 0
 
 
-def look(file: Path, copy: Path) -> Look:
+def look(file: Path, copy: Path, *, replays: bool = True, clock: QueueClock | None = None) -> Look:
     """Read a copy of the file: opening the file itself would bring it in order for the next process.
 
     Args:
         file: the database.
         copy: a folder for the copy, which is made.
+        replays: whether to see what the side file of the relay adds, as the next process will.
+        clock: that of the next process, if it is fake.
     """
     copy.mkdir()
-    for suffix in ("", "-wal"):
+    for suffix in ("", "-wal", "-relay"):
         if (part := file.with_name(file.name + suffix)).exists():
             shutil.copy(part, copy)
+    if replays and (copy / f"{file.name}-relay").exists():
+        asyncio.run(_replay(copy / file.name, clock))
     with closing(sqlite3.connect(copy / file.name)) as database:
         if database.execute("PRAGMA user_version").fetchone()[0] < len(MIGRATIONS):
             return Look({}, [])
@@ -52,6 +58,15 @@ def look(file: Path, copy: Path) -> Look:
                 unreadable.append(str(error))
         (requests,) = database.execute("SELECT count(*) FROM consumer_requests WHERE state < 2").fetchone()
         return Look(stored, [*unreadable, *_faults(database, stored)], requests)
+
+
+async def _replay(file: Path, clock: QueueClock | None) -> None:
+    """Borrow the consumer lock for a call that changes nothing. Unlike a start, that recovers no task."""
+    async with SqliteQueueStorage(file, synchronous="NORMAL") as storage:
+        queue = DurableQueue(storage, clock=clock)
+        with suppress(TaskNotFoundError):
+            await queue.cancel("nobody")
+        await queue.close()
 
 
 def _faults(database: sqlite3.Connection, stored: dict[str, StoredTask]) -> Iterator[str]:

@@ -15,6 +15,7 @@ import signal
 import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -24,6 +25,7 @@ import attrs
 from durable_queue import TaskStatus
 from durable_queue._api.loading import load_rest
 from durable_queue._core.rules.runs import GROUP as SCHEDULES
+from tests.helpers.relay import forced_relay
 from tests.stress.torture import batch_functions, batch_scenario, changes_invariants, invariants, outbox
 from tests.stress.torture.batch_law import BatchLedger
 from tests.stress.torture.changes_scenario import finish_changes, play_changes
@@ -33,8 +35,9 @@ from tests.stress.torture.jobs import TREE
 from tests.stress.torture.journal import read
 from tests.stress.torture.look import Look, look
 from tests.stress.torture.order_scenario import finish_order, play_order
-from tests.stress.torture.process_run import Script, finish, run_process
+from tests.stress.torture.process_run import Script, finish, next_clock, run_process
 from tests.stress.torture.random_scenario import play_random
+from tests.stress.torture.relay_scenario import play_relays
 from tests.stress.torture.scenario import play
 
 LONGEST = 60
@@ -46,6 +49,7 @@ SCENARIOS = {
     "batches": (batch_scenario.play_batches, batch_scenario.finish_batches),
     "order": (play_order, finish_order),
     "changes": (play_changes, finish_changes),
+    "relays": (play_relays, finish),
     "": (play, finish),
 }
 """The scripts of those that are written down. The general one has no name."""
@@ -77,6 +81,11 @@ class Round:
         return cls(tuple(map(Kill.parse, kills.split())), int(seed) if seed else None, scenario)
 
     @property
+    def forces_relay(self) -> bool:
+        """Whether the relay is forced on: in its own scenario, and in every second one that is drawn."""
+        return self.scenario == "relays" or (self.seed is not None and self.seed % 2 == 1)
+
+    @property
     def scripts(self) -> tuple[Script, Script]:
         """What the first process does, and what each later one does."""
         if self.seed is not None:
@@ -94,6 +103,7 @@ class Report:
         deaths: how many of them were killed.
         findings: what was not as it must be.
         left_requests: how many of the killed processes left an open request to the next one.
+        passes: how many slots forced relays have passed on.
     """
 
     round: Round
@@ -101,6 +111,7 @@ class Report:
     deaths: int
     findings: list[str]
     left_requests: int = 0
+    passes: int = 0
 
 
 def run(rounds: Iterable[Round], folder: Path, workers: int) -> Iterator[Report]:
@@ -159,7 +170,7 @@ def _play(round_: Round, folder: Path) -> None:
         if output.read_text() or not (is_killed or status == 0):
             findings.append(f"a process ended with the status {status}: {output.read_text()}")
             break
-        now = look(folder / "queue.db", folder / f"look-{number}")
+        now = look(folder / "queue.db", folder / f"look-{number}", clock=next_clock(folder))
         left_requests += now.open_requests > 0
         findings += _judge(folder, before, now)
         is_finished = before is not None and not is_killed
@@ -170,9 +181,10 @@ def _play(round_: Round, folder: Path) -> None:
         if findings or is_finished:
             break
         before = now
-    writes = [line["writes"] for line in read(folder / "journal") if line["kind"] in {"death", "end"}]
+    ends = [line for line in read(folder / "journal") if line["kind"] in {"death", "end"}]
+    writes, passes = [line["writes"] for line in ends], sum(line["passes"] for line in ends)
     report = {"writes": writes, "deaths": deaths, "findings": findings, "left_requests": left_requests}
-    (folder / "report.json").write_text(json.dumps(report))
+    (folder / "report.json").write_text(json.dumps(report | {"passes": passes}))
 
 
 def _run_child(round_: Round, folder: Path, script: Script, death: Death, is_first: bool) -> None:
@@ -180,7 +192,10 @@ def _run_child(round_: Round, folder: Path, script: Script, death: Death, is_fir
     if round_.seed is not None:
         # A drawn scenario earns warnings about its calls, such as for depending on a task that has failed.
         logging.getLogger("durable_queue").addFilter(lambda line: line.module != "notices")
-    asyncio.run(run_process(folder, script, death, patient=is_first))
+    with forced_relay() if round_.forces_relay else nullcontext() as relays:
+        asyncio.run(
+            run_process(folder, script, death, patient=is_first, passes=relays.passes if relays else ())
+        )
 
 
 def _judge(folder: Path, before: Look | None, now: Look) -> Iterator[str]:

@@ -31,6 +31,7 @@ OF_CHANGES = [f"{write}:after changes" for write in (7, 8, 11, 22, 29, 36, 42)]
 IN_ORDER = [f"{write}:after order" for write in (9, 14, 19, 29, 38, 66, 72)]
 # That run makes some 55 writes.
 IN_BATCHES = [f"{write}:{moment} batches" for write in (14, 26, 38) for moment in ("before", "after")]
+IN_RELAYS = [f"{write}:{moment} relays" for write in (12, 16, 20) for moment in ("before", "after")]
 # These scenarios enqueue tasks that depend on a failed one.
 DRAWN = ["51:before seed:284252", "43:after 18:after seed:284244", "52:after 18:after 1:before seed:284233"]
 
@@ -71,6 +72,14 @@ def test_a_kill_repeats_at_most_one_batched_call_a_slot(tmp_path: Path) -> None:
 
     assert done.returncode == 0, done.stdout
     assert "6 rounds, 6 processes killed, 0 rounds with a loss" in done.stdout
+
+
+def test_a_kill_amid_relays_loses_nothing(tmp_path: Path) -> None:
+    done = play(tmp_path, IN_RELAYS)
+
+    assert done.returncode == 0, done.stdout
+    assert "6 rounds, 6 processes killed, 0 rounds with a loss" in done.stdout
+    assert "relays have passed 0 slots on" not in done.stdout
 
 
 def test_a_drawn_scenario_loses_nothing(tmp_path: Path) -> None:

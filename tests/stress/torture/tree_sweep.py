@@ -10,7 +10,7 @@ import sys
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from functools import wraps
 from importlib import import_module
 from importlib.util import find_spec
@@ -21,12 +21,14 @@ from typing import Any
 from durable_queue import DurableQueue, StoredTask, TaskStatus, task
 from durable_queue_sqlite import SqliteQueueStorage
 from tests.dask.servers import Cluster
+from tests.helpers.relay import forced_relay
 from tests.stress.torture import tree
 from tests.stress.torture.death import Death, Kill, Moment
 from tests.stress.torture.look import look
 from tests.stress.torture.rounds import LONGEST, fork
 
-PLACES = ("coroutine", "thread", "process", "dask")
+PLACES = ("coroutine", "thread", "process", "dask", "relay")
+"""The last one has plain functions in one slot, with the relay forced on."""
 
 Stored = Mapping[str, StoredTask]
 
@@ -34,7 +36,7 @@ Stored = Mapping[str, StoredTask]
 async def program(folder: Path, place: str, run_in: Any) -> None:
     """Do what a user's program does, the first time and after a crash alike."""
     async with SqliteQueueStorage(folder / "queue.db", synchronous="NORMAL") as storage:
-        queue = DurableQueue(storage, max_concurrent_tasks=1 if place == "coroutine" else 2)
+        queue = DurableQueue(storage, max_concurrent_tasks=1 if place in ("coroutine", "relay") else 2)
         for name in tree.FUNCTIONS:
             if place == "coroutine":
                 # In the module, where the handlers find each other.
@@ -127,7 +129,8 @@ def sweep(folder: Path, place: str, every: int) -> tuple[int, list[str]]:
             run_in = (
                 runner(cluster.address) if place == "dask" else "process" if place == "process" else "thread"
             )
-            asyncio.run(program(where, place, run_in))
+            with forced_relay() if place == "relay" else nullcontext():
+                asyncio.run(program(where, place, run_in))
 
         kills = (Kill(write, moment) for write in count(every, every) for moment in Moment)
         for number, kill in enumerate(kills):
