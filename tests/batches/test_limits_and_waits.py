@@ -2,11 +2,13 @@
 
 import asyncio
 import threading
+from contextlib import nullcontext
 
 import pytest
 
 from durable_queue import ManualGate, RateLimit, ReasonKind, batched, task
 from tests.core.engine.common import atomic_only, memory_only, statuses
+from tests.helpers.relay import forced_relay
 from tests.helpers.settling import settle
 from tests.helpers.waiting import eventually
 
@@ -148,7 +150,14 @@ async def test_a_backlog_in_order_does_not_wait_between_its_items(new_shop):
     assert await shop.run() == [[1], [2], [3]]
 
 
+@pytest.fixture(params=["without relay", "with relay"])
+def either_way(request):
+    with forced_relay() if request.param == "with relay" else nullcontext():
+        yield
+
+
 @memory_only
+@pytest.mark.usefixtures("either_way")
 @pytest.mark.parametrize("is_batched", [True, False])
 @pytest.mark.parametrize("write", [1, 2])
 async def test_a_function_that_is_replaced_while_a_call_fills_keeps_to_its_slot(

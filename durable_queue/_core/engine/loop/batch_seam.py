@@ -71,6 +71,10 @@ class Merging[P: Pool](Protocol):
         """The attempts that share a slot, until their outcomes are stored."""
 
     @property
+    def expected(self) -> Container[str]:
+        """The ids of the tasks that the write under way claims for a pool."""
+
+    @property
     def pools(self) -> Mapping[Any, P]:
         """The pools by their keys."""
 

@@ -85,6 +85,9 @@ class Relay:
         """Begin and return the attempt of a task whose claim is stored, if it may join a relay."""
         if (task_type := self._joining.type_of(task)) is None:
             return None
+        # A task that was claimed for a batched call has no slot of its own, even if its function was replaced since.
+        if (merging := self._slots.merging) is not None and task.id in merging.expected:
+            return None
         leg = Leg(task, task_type, self._services, self)
         leg.begin()
         return leg
