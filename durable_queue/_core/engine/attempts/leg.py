@@ -57,12 +57,7 @@ class _PassedOnError(Exception):
 
 
 class Leg(Attempt):
-    """The attempt of a task that may join a relay.
-
-    Args:
-        before: the leg whose thread is about to call this one's function; None if this leg begins in the event loop.
-        cached: with `before`, the cache's part, which has been looked up.
-    """
+    """The attempt of a task that may join a relay."""
 
     _type: TaskType
     _job: asyncio.Future[Returned]
@@ -70,22 +65,29 @@ class Leg(Attempt):
     # For the first leg of a stretch, the last one so far.
     _last: Leg | None = None
     _outcome_from_thread: Outcome | None = None
+    _is_taken_over = False
 
-    def __init__(  # noqa: PLR0917 - one is made for each task, and keywords take longer
-        self,
-        task: StoredTask,
-        task_type: TaskType,
-        services: Services,
-        relay: RelayOfLeg,
-        before: Leg | None = None,
-        cached: CachedAttempt | None = None,
-    ) -> None:
-        self._relay, self._is_taken_over = relay, before is not None
-        if before is not None:
-            self.main_task, self.cached, self.is_in_thread = before.main_task, cached, True
-            # Counting again would take longer than a quick task. An older count only leads to a closer look.
-            self._subprocesses_before = before._subprocesses_before  # noqa: SLF001 - the same class
+    def __init__(self, task: StoredTask, task_type: TaskType, services: Services, relay: RelayOfLeg) -> None:
+        self._relay = relay
         super().__init__(task, task_type, None, services, relay)
+
+    def follow(self, before: Leg, cached: CachedAttempt | None, in_thread: bool) -> None:
+        """Take the slot of another leg.
+
+        Args:
+            before: that leg.
+            cached: the cache's part, if that has been looked up already.
+            in_thread: whether the thread of that leg is about to call this one's function.
+        """
+        self._subprocesses_before = before._subprocesses_before
+        if in_thread:
+            self.main_task, self.cached = before.main_task, cached
+            self.is_in_thread = self._is_taken_over = True
+
+    def _count_subprocesses(self) -> None:
+        # Counting again would take longer than a quick task. An older count only leads to a closer look.
+        if self._subprocesses_before is None:
+            super()._count_subprocesses()
 
     def _begin(self) -> None:
         """Leave that to `begin`, because a leg may begin in a thread."""

@@ -10,8 +10,8 @@ deduplication key for work that is yet to be done, and drop the new call. So no 
 first input of a task has to be claimed in the usual way.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from datetime import timedelta
+from collections.abc import Callable, Iterable
+from datetime import datetime, timedelta
 
 import attrs
 
@@ -115,17 +115,19 @@ class Joining:
             return None
         return task_type
 
-    def may_open(self, upcoming: Sequence[StoredTask]) -> bool:
-        """Whether the order alone decides which tasks begin next, given the first ready ones; note what holds now."""
+    def may_open(self, first: StoredTask, now: datetime) -> bool:
+        """Whether the order alone decides which tasks begin next, given the first ready one; note what holds now."""
         parts, slots = self._parts, self._parts.slots
         # With markers, each attempt has to look for its own first.
         sees_each_claim = (
             parts.guard or slots.tuner or parts.storage.has_markers or not self._is_allowed_by_writer()
         )
         has_other_work = self._claimer.has_others_waiting or slots.ended or slots.used() > slots.count
-        if sees_each_claim or has_other_work or self.type_of(upcoming[0]) is None:
+        if sees_each_claim or has_other_work or self.type_of(first) is None:
             return False
-        if self._early_inputs and not any(task.id == self._last_input for task in reversed(upcoming)):
+        if self._early_inputs and self._last_input not in [
+            task.id for task in parts.ready.cache.known(now)[0]
+        ]:
             self._early_inputs.clear()
         self._slots_at_opening = slots.count
         return True

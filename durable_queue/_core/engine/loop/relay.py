@@ -30,6 +30,7 @@ from typing import cast
 from durable_queue._core.clock import TimerHandle
 from durable_queue._core.engine.attempts.attempt import Attempt
 from durable_queue._core.engine.attempts.leg import Leg
+from durable_queue._core.engine.client.batching import OUTCOMES_PER_WRITE
 from durable_queue._core.engine.loop.batch import Batch
 from durable_queue._core.engine.loop.joining import WINDOW, Joining
 from durable_queue._core.engine.loop.parts import Parts
@@ -95,8 +96,8 @@ class Relay:
     def open(self) -> None:
         """Let the running legs pass their slots on for a while, if the next ready task may join."""
         now = self._clock.now()
-        upcoming, next_due = self._parts.ready.cache.known(now)
-        if not upcoming or self._unstored or not self._joining.may_open(upcoming):
+        upcoming, next_due = self._parts.ready.cache.known(now, OUTCOMES_PER_WRITE)
+        if not upcoming or self._unstored or not self._joining.may_open(upcoming[0], now):
             return
         seconds = WINDOW if next_due is None else min(WINDOW, (next_due - now).total_seconds())
         self._upcoming, self._deadline = upcoming[::-1], self._clock.monotonic() + seconds
@@ -136,7 +137,8 @@ class Relay:
             return None
         upcoming.pop()
         claimed = transitions.claim(ready, self._now)
-        successor = Leg(claimed, task_type, self._services, self, leg if in_thread else None, cached)
+        successor = Leg(claimed, task_type, self._services, self)
+        successor.follow(leg, cached, in_thread)
         leg.note_passed(outcome, successor, self._now)
         self.passed.append(leg)
         return successor
