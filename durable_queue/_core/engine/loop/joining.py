@@ -59,6 +59,8 @@ class Joining:
         self.quick: dict[str, TaskType] = {}
         self._parts, self._claimer, self._is_allowed_by_writer = parts, claimer, is_allowed_by_writer
         self._registry, self._limiter = parts.registry, parts.limiter
+        # By name, the types that `_may_join` has refused.
+        self._kept_out: dict[str, TaskType] = {}
         self._childless = parts.ready.cache.childless
         # The ready tasks whose dependents all wait for `_last_input` too, which is the last of them in the order.
         self._early_inputs: set[str] = set()
@@ -70,21 +72,22 @@ class Joining:
 
     def note_durations(self, attempts: Iterable[Attempt]) -> None:
         """Learn from the attempts of a write which types are quick. One is enough, as the others may have waited."""
-        if not self._is_possible():
-            return
-        is_quick: dict[str, bool] = {}
-        samples: dict[str, StoredTask] = {}
+        seen_quick: set[str] = set()
         for attempt in attempts:
-            # A duration of zero comes from a clock that a test has frozen.
-            if type(outcome := attempt.outcome) is Completed and outcome.duration:
-                name = attempt.task.type
-                is_quick[name], samples[name] = is_quick.get(name) or outcome.duration < _QUICK, attempt.task
-        for name, task in samples.items():
+            name, outcome = attempt.task.type, attempt.outcome
             task_type = self._registry.types.get(name)
-            if not (is_quick[name] and task_type):
+            if task_type is None or task_type is self._kept_out.get(name) or name in seen_quick:
+                continue
+            # A duration of zero comes from a clock that a test has frozen.
+            if type(outcome) is not Completed or not outcome.duration:
+                continue
+            if outcome.duration >= _QUICK:
                 self.quick.pop(name, None)
-            elif self.quick.get(name) is not task_type and self._may_join(task_type, task):
+            elif self.quick.get(name) is task_type or self._may_join(task_type, attempt.task):
                 self.quick[name] = task_type
+                seen_quick.add(name)
+            else:
+                self._kept_out[name] = task_type
 
     def _is_possible(self) -> bool:
         """Whether the queue can have a relay. The log is not encrypted, and a test has to be deterministic."""
@@ -96,9 +99,8 @@ class Joining:
         rule = self._registry.interruption_of(task)
         may_run_again = not rule.uses_attempt and rule.most != 0
         is_local = task_type.name not in self._parts.runners.by_type
-        return (
-            may_run_again and is_local and all(getattr(task_type, name) in _UNUSED for name in _OTHER_FIELDS)
-        )
+        has_other_options = any(getattr(task_type, name) not in _UNUSED for name in _OTHER_FIELDS)
+        return self._is_possible() and may_run_again and is_local and not has_other_options
 
     # Tasks
 
