@@ -142,7 +142,7 @@ async def test_functions_and_coroutines_take_turns(tmp_path):
 
 async def test_the_cache_sees_what_a_wrapped_coroutine_reads(tmp_path):
     """S36.2: the wrapper is called in the thread of the relay, and its coroutine in the event loop."""
-    for number in range(12):
+    for number in range(24):
         (tmp_path / f"{number}.txt").write_text("old", "utf-8")
 
     async def texts():
@@ -150,15 +150,18 @@ async def test_the_cache_sees_what_a_wrapped_coroutine_reads(tmp_path):
             Watched(tmp_path / "queue.db") as storage,
             DurableQueue(storage, tasks=[text_of, nothing]) as queue,
         ):
+            # Only for two cached calls in a row are the entries read ahead, which a relay needs.
             calls = [
-                one for number in range(12) for one in (text_of.bind(str(tmp_path), number), nothing.bind())
+                text_of.bind(str(tmp_path), number) if number % 3 else nothing.bind()
+                for number in range(1, 24)
             ]
             records = await queue.wait_all(await queue.enqueue_all(calls))
-            return {one.result for one in records[::2]}, storage.relay_log.passes
+            return {one.result for one in records} - {None}, storage.relay_log.passes
 
     found, passes = await texts()
-    assert (found, passes > 15) == ({"old"}, True)
-    for number in range(12):
+    assert found == {"old"}
+    assert passes > 15
+    for number in range(24):
         (tmp_path / f"{number}.txt").write_text("edited", "utf-8")
     assert (await texts())[0] == {"edited"}
 
