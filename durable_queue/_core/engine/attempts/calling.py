@@ -59,8 +59,10 @@ class HandlerCall(Stoppable):
                 call = partial(self.cached.call_watched, call, self._is_result)
         return call
 
-    async def _call_in_thread(self, call: Callable[[], Any], on_start: Callable[[], object] | None) -> Any:
-        return (await self._services.threads.start(call, on_start)).value
+    def _call_in_thread(
+        self, call: Callable[[], Any], on_start: Callable[[], object] | None
+    ) -> Awaitable[Any]:
+        return self._services.threads.run(call, on_start)
 
     def _cached_of_call(self) -> Sequence[CachedAttempt | None]:
         """Return the cache's part of each attempt that the call serves."""
