@@ -97,7 +97,8 @@ class Leg(Attempt):
         if context is None:
             super()._begin()
         else:
-            asyncio.Task(self._main_at_once(), name=self._name, context=context, eager_start=True)
+            main, loop = self._main_at_once(), self._services.loop
+            asyncio.Task(main, loop=loop, name=self._name, context=context, eager_start=True)
 
     async def _main_at_once(self) -> None:
         # An eager task runs before its constructor has returned.
