@@ -253,7 +253,7 @@ async def test_outside_work_may_report_before_the_claim_is_stored(new_track):
 
     async def report(reference):
         reporting = track.queue.complete_hand_off(track.ids[10], reference=reference, result="early")
-        reports.append(asyncio.Task(reporting, eager_start=True))
+        reports.append(asyncio.create_task(reporting, eager_start=True))
 
     async with new_track(20) as track:
         track.scenes[10] = lambda context: report(context.hand_off())
