@@ -59,7 +59,7 @@ class Joining:
         self.quick: dict[str, TaskType] = {}
         self._parts, self._claimer, self._is_allowed_by_writer = parts, claimer, is_allowed_by_writer
         self._registry, self._limiter = parts.registry, parts.limiter
-        # By name, the types that `_may_join` has refused.
+        # By name, the types that are quick, and may not join.
         self._kept_out: dict[str, TaskType] = {}
         self._childless = parts.ready.cache.childless
         # The ready tasks whose dependents all wait for `_last_input` too, which is the last of them in the order.
@@ -83,7 +83,9 @@ class Joining:
                 continue
             if outcome.duration >= _QUICK:
                 self.quick.pop(name, None)
-            elif self.quick.get(name) is task_type or self._may_join(task_type, attempt.task):
+            elif self.quick.get(name) is task_type or (
+                self._is_possible() and self._may_join(task_type, attempt.task)
+            ):
                 self.quick[name] = task_type
                 seen_quick.add(name)
             else:
@@ -100,7 +102,7 @@ class Joining:
         may_run_again = not rule.uses_attempt and rule.most != 0
         is_local = task_type.name not in self._parts.runners.by_type
         has_other_options = any(getattr(task_type, name) not in _UNUSED for name in _OTHER_FIELDS)
-        return self._is_possible() and may_run_again and is_local and not has_other_options
+        return may_run_again and is_local and not has_other_options
 
     # Tasks
 
