@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -80,14 +81,16 @@ def repeated_after_each_cut(lines, way, key, capfd):
         may_repeat = ("cached", "together", "plain") if len(before) == len(names) else ("cached", "together")
         # As after a kill, the call that was running is repeated.
         running = {call for call in before[-1:] if not call.startswith("once")}
-        assert {call for call in again if not call.startswith(may_repeat)} <= running, disk
+        # A quick call may also have passed its slot on in a relay, which encryption rules out (S36).
+        relayed = takewhile(lambda call: key is None and call.startswith(("cached", "plain")), before[::-1])
+        assert {call for call in again if not call.startswith(may_repeat)} <= running.union(relayed), disk
         most = max(most, len(again))
     return most
 
 
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("key", [None, new_key()], ids=["plain", "encrypted"])
-def test_a_power_cut_repeats_only_cached_calls(play, way, key, capfd):
+def test_a_power_cut_repeats_only_cached_and_relayed_calls(play, way, key, capfd):
     """S30.27."""
     lines, _ = play(way, NAMES[way], key=key)
 
