@@ -35,4 +35,5 @@ class TestAroundSqlite(test_sqlite.TestSqliteQueueStorage):
 def test_no_part_is_skipped_for_the_wrapper(tmp_path):
     """A capability that got lost would skip its tests above instead of failing them."""
     assert ForwardingStorage(SqliteQueueStorage(tmp_path / "queue.db")).capabilities == ~Capability.NONE
-    assert ForwardingStorage(MemoryQueueStorage()).capabilities == ~(Capability.SHARED | Capability.REQUESTS)
+    lacking = Capability.SHARED | Capability.REQUESTS | Capability.RELAY
+    assert ForwardingStorage(MemoryQueueStorage()).capabilities == ~lacking
