@@ -201,7 +201,7 @@ class ReadyHits:
 
 async def _before_released(tx: Transaction, calls: list[CachedCall]) -> list[CachedCall]:
     """Return the calls up to the first one with files that would pass a task which an earlier call makes ready."""
-    if all(call.outputs is None for call in calls) or not any(map(may_have_files, calls[1:])):
+    if not any(map(may_have_files, calls[1:])):
         return calls
     released = await tx.decided_dependents([call.task.id for call in calls[:-1]])
     # A parent completes in the same write, and may then make any task ready.
